@@ -12,7 +12,7 @@ from contextlib import AbstractContextManager, ExitStack, contextmanager, nullco
 from ...fs.access.keyring import keyring_directory
 from ...fs.covered_directory import covers, descriptor_of, kept_reachable
 from ...fs.errors import Code, TideError
-from ..fuse.mountinfo import Mount
+from ..fuse.mountinfo import mounts
 from ..wholefile.cache_dir import default_directory, earlier_directory
 from .status_file import status_of
 
@@ -32,10 +32,13 @@ def before_mounting(
 
 
 @contextmanager
-def below_mounts(mounts: list[Mount]) -> Iterator[None]:
-    """During the block, reach the directories that the clients of these mounts keep open."""
+def below_own_mounts() -> Iterator[None]:
+    """During the block, reach the directories that the clients of this user keep open."""
+    own = []
+    with suppress(OSError):  # /proc is missing
+        own = [mount for mount in mounts() if mount.is_tidefs and mount.owner == os.geteuid()]
     with ExitStack() as stack:
-        for mount in mounts:
+        for mount in own:
             with suppress(OSError, TideError):  # the client has just ended
                 status = status_of(mount)
                 if status and status.covered is not None and descriptor_of(mount.point) is None:

@@ -1,21 +1,29 @@
 """The ``tidefs`` command: dispatches to subcommands, importing each module on demand."""
 
-import os
 import sys
-from contextlib import suppress
 from importlib import import_module
 from typing import Any
 
 import click
 
 from ... import __version__
-from ...client.fuse.mountinfo import mounts
 from ...client.mount.sd_notify import extend_while_starting
 from ...fs.errors import CHECK_CLUSTER, Code, TideError, first_error
 from ..terminal.exits import Exit, Failure, failure_of, table
 from .start_up import begin_imports, end_imports
 
 PACKAGE = __name__.rpartition(".")[0]
+
+WITH_STATE_DIRECTORY = (
+    "mount",
+    "umount",
+    "status",
+    "disconnect",
+    "reconnect",
+    "conflicts",
+    "salvage",
+)
+"""The commands that must find this user's files even if a mount covers the home directory."""
 
 SECTIONS = {
     "Main uses": {
@@ -195,17 +203,12 @@ def tidefs() -> None:
 
     `tidefs COMMAND --help` explains each command.
     """
-    _reach_covered_directories()
+    context = click.get_current_context()
+    if context.invoked_subcommand in WITH_STATE_DIRECTORY:
+        from ...client.mount.covering import below_own_mounts  # noqa: PLC0415 - for a fast start
+
+        context.with_resource(below_own_mounts())
     end_imports()  # click has resolved the subcommand, and runs it next
-
-
-def _reach_covered_directories() -> None:
-    """Let the command find this user's files even if a mount covers the home directory."""
-    with suppress(OSError):  # /proc is missing
-        if own := [mount for mount in mounts() if mount.is_tidefs and mount.owner == os.geteuid()]:
-            from ...client.mount.covering import below_mounts  # noqa: PLC0415 - for a fast start
-
-            click.get_current_context().with_resource(below_mounts(own))
 
 
 def run() -> None:
