@@ -359,8 +359,11 @@ def assemble(
     mode = options.mode
     if containers is not None and identity.descriptors_max is not None:
         containers.space.descriptors.limit(identity.descriptors_max)
-    # The lambdas here name components that need the servers, and so are created further down.
-    servers = None if local is None else local.servers(ports, meta, lambda: parts, meta.history)
+    servers = None
+    if local is not None:
+        local.follow(meta.clock)
+        # The lambdas here name components that need the servers, and so are created further down.
+        servers = local.servers(ports._replace(clock=meta.clock), meta, lambda: parts, meta.history)
     overview = None
     feed = FeedLink(meta, to_remote=int, is_logged=lambda inode: False)
     if local is not None and servers is not None:

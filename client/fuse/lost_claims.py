@@ -55,7 +55,7 @@ class LostClaims:
     def __init__(self, served: ServedMode, dispatcher: Dispatcher) -> None:
         self.by_name: dict[tuple[int, bytes], _Lost] = {}
         self._served = served
-        self._dispatcher = dispatcher
+        self._dispatcher: Dispatcher = dispatcher
 
     def add(self, directory: int, name: bytes, is_taken: bool) -> None:
         """Record a loss. A caller outside the pid namespace of the mount cannot be identified."""

@@ -67,7 +67,7 @@ def assemble(
     move the locks, which wait for the connection; and an exclusive creation and a remote read each
     send requests through the router that calls them.
     """
-    clock = remote.clock
+    clock = ports.clock
     changes = parts.log
     session = MountSession(remote, connectivity)
     emulator = Emulator(storage, parts, clock, ports.disk, session.granted_locally, edited)

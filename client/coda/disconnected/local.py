@@ -18,6 +18,7 @@ from ....fs.ports.replace_file import replace_file
 from ....metaserver.state import keys
 from ....metaserver.state.tables.inode import decoded
 from ...cache_format import LOCAL_VERSIONS, QUARANTINE
+from ...servers.leader_clock import LeaderClock
 from ...servers.metaserver import MetaClient
 from ..tree import records
 from ..tree.records import HISTORY, ORDER, SKEW, HoardEntry, entry_given_by
@@ -98,6 +99,12 @@ class Local(NamedTuple):
         stored = self.journal.get(SKEW)
         return 0 if stored is None else int(unpack(stored))
 
+    def follow(self, clock: LeaderClock) -> None:
+        """Give a clock the stored skew, and store those that it finds."""
+        clock.assume(self.skew_ns)
+        clock.watchers.append(self._store_skew)
+        self._store_skew(clock.skew_ns)
+
     def _store_skew(self, skew_ns: int) -> None:
         if abs(skew_ns - self.skew_ns) > SKEW_STORED_NS:
             self.journal.put(SKEW, pack(skew_ns))
@@ -113,9 +120,6 @@ class Local(NamedTuple):
         servers, if one has replied."""
         if history is not None and self.predates(history) and not self.tree.count:
             self.store_history(history)  # a new cache has nothing to compare
-        remote.clock.assume(self.skew_ns)
-        remote.clock.watchers.append(self._store_skew)
-        self._store_skew(remote.clock.skew_ns)
         now_ns = ports.clock.monotonic_ns()
         state = State.CONNECTED
         if not remote.is_linked or self.order is Order.DISCONNECT or self.predates(history):
