@@ -5,6 +5,7 @@ import signal
 
 import pytest
 import tidefs
+from tidefs.client.fuse import mountinfo
 from tidefs.client.mount import status_file
 from tidefs.tests.live_cluster import LiveCluster, clients, kill_and_wait
 from tidefs.tests.mount.test_refused_releases import addresses, next_release, paused
@@ -88,7 +89,8 @@ def test_successors_pass_on_a_journal_until_the_servers_return(this, wait_until)
         )
         this.call("mount", "--takeover", source, point)
         program.do("assert not (synced.done() or read.done())")
-        wait_until(lambda: "journal of the previous process" in " ".join(this.status()["notes"]))
+        mount = mountinfo.mount_at(str(point))
+        wait_until(lambda: "previous process" in status_file.status_of(mount).journal_trouble)
         this.up()
         program.do(
             "synced.result(); assert read.result() == 'unsent'",
