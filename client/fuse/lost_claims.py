@@ -55,7 +55,7 @@ class LostClaims:
     def __init__(self, served: ServedMode, dispatcher: Dispatcher) -> None:
         self.by_name: dict[tuple[int, bytes], _Lost] = {}
         self._served = served
-        self._dispatcher: Dispatcher = dispatcher
+        self._dispatcher = dispatcher
 
     def add(self, directory: int, name: bytes, is_taken: bool) -> None:
         """Record a loss. A caller outside the pid namespace of the mount cannot be identified."""
@@ -70,7 +70,7 @@ class LostClaims:
         for served_by, header, arguments, job in reversed(self._dispatcher.claims):
             is_answered = header[UNIQUE] not in self._dispatcher.waiting
             if served_by is table and is_answered and self._claimed(header, arguments) == entry:
-                return job
+                return CallerJob(*job)
         return CallerJob(0, 0)
 
     def _claimed(self, header: Header, arguments: Arguments) -> tuple[int, bytes] | None:
