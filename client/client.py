@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import logging
 import os
-from collections.abc import AsyncIterator, Callable, Sequence
+from collections.abc import AsyncIterator, Callable, Container, Sequence
 from contextlib import asynccontextmanager, suppress
 from functools import partial
 from typing import TYPE_CHECKING, NamedTuple
@@ -615,9 +615,9 @@ class ClientJournals:
                 files.unlock()
         self.own.files.unlock()
 
-    def send_left(self, has_lock: Callable[[int], bool] | None = None) -> trio.Event | None:
+    def send_left(self, locked: Container[int] = ()) -> trio.Event | None:
         """Begin to send the journals that no process uses. Returns what is set once they are sent;
-        None if there are none. ``has_lock``: see ``JournalRecovery``."""
+        None if there are none. ``locked``: see ``JournalRecovery``."""
         files = self.own.files
         try:
             left = left_journals(files.disk, files.cluster, but={files.id, *self.failed})
@@ -628,7 +628,7 @@ class ClientJournals:
         self.listing_failure = ""
         if not left:
             return None
-        sending = recovery.JournalRecovery(left, self._open, self._offline, has_lock)
+        sending = recovery.JournalRecovery(left, self._open, self._offline, locked)
         self.recoveries.append(sending)
         self._foundation.tasks.start_soon(sending.run)
         return sending.done

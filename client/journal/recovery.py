@@ -8,7 +8,7 @@ ends too, the next one continues at the position that the servers report.
 from __future__ import annotations
 
 import logging
-from collections.abc import Callable, Collection
+from collections.abc import Callable, Collection, Container
 from contextlib import AbstractAsyncContextManager, suppress
 from typing import NamedTuple, Protocol
 
@@ -75,16 +75,16 @@ class JournalRecovery:
         journals: list[JournalFiles],
         open_core: OpenCore,
         offline: OfflineFacts | None,
-        has_lock: Callable[[int], bool] | None = None,
+        locked: Container[int],
     ) -> None:
-        """``has_lock``: whether this mount has inherited the locks of a file in a takeover."""
+        """``locked``: the files whose locks this mount has inherited in a takeover."""
         self.done = trio.Event()
         self.pending = journals
         self.obstacle = ""
         """The last error of the first ``pending`` journal."""
         self.failures: dict[int, str] = {}
         """By id, why journals are left for another mount."""
-        self._has_lock = has_lock or (lambda inode: False)
+        self._locked = locked
         self._open_core = open_core
         self._offline = offline
 
@@ -132,7 +132,7 @@ class JournalRecovery:
             else:
                 entries.known.update(await _names(core.meta, contents, records) | entries.known)
                 drop_stored_appends(records, resumed.progress)
-                await _check_locks(core.meta, contents, records, self._has_lock)
+                await _check_locks(core.meta, contents, records, self._locked)
                 core.write_back_users.inherited = contents.seen, entries.known
                 core.write_back.resume_journal(resumed, records)
                 await core.write_back.flush()
@@ -201,7 +201,7 @@ async def _check_locks(
     meta: MetaServers,
     contents: JournalContents,
     records: list[Record],
-    has_lock: Callable[[int], bool],
+    inherited: Container[int],
 ) -> None:
     """Mark the changes under a lock as lost, unless the lock can be taken again and nobody has
     changed the files that it protects. They would otherwise mix with another transaction. The locks
@@ -218,7 +218,7 @@ async def _check_locks(
     expected = {at: known for at, (known, _) in contents.seen.items() if known.links} | expected
     taken = set()
     for locked, inodes in sorted(protected.items()):
-        is_free = locked not in expected or has_lock(locked) or await _try_lock(meta, locked)
+        is_free = locked not in expected or locked in inherited or await _try_lock(meta, locked)
         checked = (inodes & expected.keys()) - new
         now = await _attributes(meta, checked)
         if not is_free or any(_is_changed(expected[at], now.get(at)) for at in checked):

@@ -14,7 +14,6 @@ from urllib.parse import unquote
 
 from ...fs.covered_directory import reachable, shown
 from ...fs.imports import on_demand
-from ...fs.ports.clock import RealClock
 from ...fs.process.identity import LOCK
 from ...fs.process.quantities import format_duration
 from ..cache_format import QUARANTINE
@@ -112,7 +111,7 @@ class Cache(NamedTuple):
     def _work_phrases(self) -> list[str]:
         phrases = describe_backlog(self.backlog)
         if self.is_journal and self.record:
-            age_ms = max(0, RealClock().wall_ns() - self.record[0].batch.time_ns) // 10**6
+            age_ms = left_journals.age_ms(self.record[0].batch)
             phrases.append(
                 f"{describe_changes(list(self.record))} in its journal for cluster {self.cluster},"
                 f" from {format_duration(age_ms)} ago"

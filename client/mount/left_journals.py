@@ -15,6 +15,7 @@ import trio
 from ...fs.codec import checksum
 from ...fs.covered_directory import reachable, shown
 from ...fs.errors import Code, TideError
+from ...fs.ports.clock import RealClock
 from ...fs.ports.disk_real import RealDisk
 from ..cache.dentries import path_in
 from ..journal.directory import JOURNALS, JournalFiles, all_journals
@@ -109,6 +110,11 @@ def _saved(contents: JournalContents, records: Iterable[Record]) -> tuple[list[S
             SavedChange(lost.inode, top, names, lost.what, cause, lost.size, pieces, "", outcome)
         )
     return changes, bytes(data)
+
+
+def age_ms(batch: Batch) -> int:
+    """The age of the oldest change of a journal."""
+    return max(0, RealClock().wall_ns() - batch.time_ns) // 10**6
 
 
 def discard(path: Path) -> None:

@@ -8,7 +8,7 @@ import tidefs
 from tidefs.client.fuse import mountinfo
 from tidefs.client.mount import status_file
 from tidefs.tests.live_cluster import LiveCluster, clients, kill_and_wait
-from tidefs.tests.mount.test_refused_releases import addresses, next_release, paused
+from tidefs.tests.mount.later_release import addresses, next_release, paused
 from tidefs.tests.mount.unsent import LARGE, Program, last_moment, leased_directory
 
 pytestmark = pytest.mark.mount

@@ -4,45 +4,25 @@ import json
 import os
 import re
 import signal
-import subprocess
 
 import pytest
 from tidefs import __version__
-from tidefs.deploy.local_cluster.cluster import open_cluster
 from tidefs.deploy.local_cluster.processes import STOP_TIMEOUT_MS, wait_for_end
 from tidefs.deploy.terminal.exits import Exit
-from tidefs.fs.rpc.handshake import PROTOCOL_VERSION
 from tidefs.tests.live_cluster import LiveCluster
-from tidefs.tests.released.source import PRODUCT, REPOSITORY, unpack
+from tidefs.tests.mount.later_release import NEXT, addresses, next_release, paused
+from tidefs.tests.released.source import unpack
 
 pytestmark = pytest.mark.mount
 
 RELEASES = ["0.3", "0.7"]
 """Those whose refusals have different forms."""
-NEXT = "99.0.0"
 RESTART = "unmount, stop all servers (`tidefs down`), copy their directories"
 REMOUNT = "unmount, and mount again"
 
 
 def of(release, stage):
     return LiveCluster(stage / "cluster", release and unpack(release))
-
-
-def next_release(stage):
-    """This tree as a release with the next protocol version."""
-    top = stage / "next" / "tidefs"
-    top.mkdir(parents=True)
-    subprocess.run(["cp", "-a", *PRODUCT, top], cwd=REPOSITORY, check=True)
-    for path, name, value in (
-        (top / "fs/releases.py", "THIS_RELEASE", NEXT),
-        (top / "fs/rpc/handshake.py", "PROTOCOL_VERSION", PROTOCOL_VERSION + 1),
-    ):
-        path.write_text(re.sub(f"(?m)^{name} = .*", f"{name} = {value!r}", path.read_text()))
-    return LiveCluster(stage / "cluster", top.parent)
-
-
-def addresses(cluster):
-    return ",".join(open_cluster(cluster.directory).metaserver_addresses())
 
 
 def check_refused(cluster, *words, release, remedy):
@@ -119,10 +99,6 @@ def test_an_old_mount_is_not_taken_over(release, stage):
         assert re.search("unmount.* mount.* again", said)
         file.write("still open")
     assert (point / "file").read_text() == "still open"
-
-
-def paused(cluster):
-    return [alert for alert in cluster.status()["alerts"] if alert["name"] == "MOUNT_PAUSED"]
 
 
 def test_a_forgotten_mount_of_release_0_7_makes_the_cluster_unhealthy(stage):

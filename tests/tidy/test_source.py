@@ -30,6 +30,7 @@ REAL_PORTS = {
 BUILDERS_OF_PORTS = (
     "*/server.py",
     "client/mount/process.py",
+    "client/mount/left_journals.py",
     "client/api/*",
     "deploy/*",
     "fs/ports/*",

@@ -4,7 +4,8 @@ The write-back log stays in the journal, and the data that mode ``nfs`` buffers 
 The successor sends no request of an application until it has replayed the journal.
 """
 
-import logging
+from __future__ import annotations
+
 from collections.abc import Callable, Collection, Iterator
 from contextlib import contextmanager
 from functools import partial
@@ -26,8 +27,6 @@ from ...servers.hold import Hold
 from ...takeover_record import BufferedRecord, ClientRecord, UnsentRecord
 from ...vfs.core import Core
 from ...vfs.vfs import Vfs
-
-log = logging.getLogger(__name__)
 
 RETRY_S = 0.1
 NOT_PASSED = "it was buffered when the mount was taken over without its servers"
@@ -163,8 +162,9 @@ class InheritedWork:
         """Return whether the journals are sent. The predecessor may still have their locks, and
         another mount may get them first."""
         journals = self._journals
+        locked = self._core.locks.holdings.known.files
         while True:
-            if (done := journals.send_left(self._has_lock)) is not None and self._record.journals:
+            if (done := journals.send_left(locked)) is not None and self._record.journals:
                 await done.wait()
             try:
                 existing = {files.id for files in all_journals(journals.own.files.disk)}
@@ -174,9 +174,6 @@ class InheritedWork:
             if remaining <= journals.failed:
                 return not remaining
             await trio.sleep(RETRY_S)
-
-    def _has_lock(self, inode: int) -> bool:
-        return inode in self._core.locks.holdings.known.files
 
     @contextmanager
     def _reporting_losses(self) -> Iterator[None]:

@@ -10,7 +10,8 @@ from contextlib import asynccontextmanager
 import pytest
 import trio
 import trio.testing
-from tidefs.client.fuse import dispatch
+from tidefs.client.fuse import blocked_requests, dispatch
+from tidefs.client.fuse.blocked_requests import BlockedRequests
 from tidefs.client.fuse.device import Device
 from tidefs.client.fuse.dispatch import Operation
 from tidefs.client.fuse.loop import Loop
@@ -319,3 +320,29 @@ async def test_a_signal_takes_effect_when_a_lock_request_has_to_wait(autojump_cl
             queued.set()
         await trio.sleep(TIMEOUT_S / 4 if is_queued else TIMEOUT_S)
         assert kernel.replies() == [(wanted, errno.EINTR)]
+
+
+MKDIR = struct.pack("=II", 0o755, 0) + b"made\0"
+
+
+async def never(*arguments, **options):
+    await trio.sleep_forever()
+
+
+async def test_a_successor_fails_only_a_change_that_may_have_been_executed():
+    async with served() as old, served() as new:
+        old.file_system.mkdir = never
+        [lookup] = await asked(old, b"name")
+        in_doubt = old.send(Opcode.MKDIR, MKDIR)
+        await until_quiet()
+        cut_off_s = trio.current_time()
+        later = old.send(Opcode.MKDIR, MKDIR)
+        old.lookup(b"now")  # it reuses the buffer of the others
+        await until_quiet()
+        assert not BlockedRequests(old.dispatcher, dict).export()
+        records = BlockedRequests(old.dispatcher, lambda: {0: cut_off_s}).export()
+
+        blocked_requests.resume(new.dispatcher, records)
+        new.file_system.asked[b"name"].resolve(KNOWN)
+        await until_quiet()
+        assert dict(new.replies()) == {lookup: 0, in_doubt: errno.EIO, later: 0}
