@@ -6,7 +6,7 @@ import signal
 import subprocess
 import sys
 from collections.abc import AsyncIterator
-from contextlib import asynccontextmanager
+from contextlib import asynccontextmanager, nullcontext
 from pathlib import Path
 from typing import Any
 
@@ -115,14 +115,18 @@ async def meta(tmp_path: Path, nursery: trio.Nursery, monkeypatch: pytest.Monkey
 
 
 @asynccontextmanager
-async def mounted(meta: SmallMeta, point: Path, *options: str) -> AsyncIterator[trio.Event]:
-    """Mount in this process; yield an event that is set when the mount has ended cleanly."""
+async def mounted(
+    meta: SmallMeta, point: Path, *options: str, failure: str = ""
+) -> AsyncIterator[trio.Event]:
+    """Mount in this process; yield an event that is set when the mount has ended cleanly, or with
+    this ``failure``."""
     chosen = parse_options(options, mode="nfs")
     request = MountRequest([meta.address], str(point), "a,b \xef", chosen)
     ready, ended = trio.Event(), trio.Event()
 
     async def run() -> None:
-        await run_mount(request, ready.set)
+        with pytest.raises(TideError, match=failure) if failure else nullcontext():
+            await run_mount(request, ready.set)
         ended.set()
 
     async with trio.open_nursery() as nursery:
@@ -214,7 +218,7 @@ async def test_a_second_signal_abandons_the_write_back(
     meta: SmallMeta, point: Path, caplog: pytest.LogCaptureFixture
 ) -> None:
     meta.rules.append(lambda request: "silence" if isinstance(request, Commit) else None)
-    async with mounted(meta, point) as ended:
+    async with mounted(meta, point, failure="5 bytes .* are lost") as ended:
         file = await in_thread(lambda: (point / "file").open("wb", buffering=0))
         await in_thread(file.write, b"dirty")
         os.kill(os.getpid(), signal.SIGTERM)
