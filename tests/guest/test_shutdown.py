@@ -116,25 +116,24 @@ def test_local_servers(guest):
 
 @pytest.mark.parametrize("guest", ["6.1"], indirect=True)
 def test_unreachable_servers(guest, servers, wait_until):
-    """The shutdown ends at the timeouts. The next boot waits for the servers, and reports."""
+    """The shutdown ends at the timeouts. The next boot waits for the servers, and replays."""
     points = "/srv/files", "/srv/shared", "/home/ann/hand"
     set_up(guest, REMOTE_FSTAB.replace("10min", "150s"), SERVICE.replace("5min", "1min"))
     guest.root("systemctl start srv-files.mount shared")
     guest.ann(f"tidefs mount {SOURCE} hand")
-    guest.root(copies(points, "lost", "conv=fsync"))
+    guest.root(copies(points, "late", "conv=fsync"))
     kill(servers, "chunk-1")
-    paths = (f"{point}/{directory(point, 'lost')}/large" for point in points)
+    paths = [f"{point}/{directory(point, 'late')}/large" for point in points]
     guest.ann("; ".join(f"echo new | dd of={one} conv=notrunc" for one in paths))
     servers.down("--force")
     guest.reboot()
     wait_until(lambda: "trying again" in guest.root("journalctl -b -u srv-files.mount"))
     servers.up()
     guest.root("systemctl start srv-files.mount shared")
-    assert "./lost-hand/large" in guest.ann(f"tidefs mount {SOURCE} hand")
-    status = guest.root(f"tidefs status {SOURCE} || true")
-    # The client of an fstab entry saves the change, or leaves a note if it is killed first.
-    assert re.search(r"/srv/files has 1 lost change \(.*/lost-files/large", status)
-    assert "./lost-shared/large" in status
+    guest.ann(f"tidefs mount {SOURCE} hand")
+    for path in paths:
+        wait_until(lambda one=path: guest.ann(f"head -c 3 {one}").strip() == "new")
+    assert "lost change" not in guest.root(f"tidefs status {SOURCE} || true")
 
 
 WRITER = """
