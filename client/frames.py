@@ -18,7 +18,7 @@ from collections.abc import Callable, Iterator
 from struct import Struct
 from typing import NamedTuple
 
-from ..fs.codec import Buffer, checksum, pack
+from ..fs.codec import Buffer, checksum
 from ..fs.errors import Code, TideError
 from ..fs.limits import MIB
 from ..fs.ports.disk import File
@@ -75,9 +75,9 @@ class FrameFile:
         self,
         file: File,
         first_line: bytes,
+        encode: Callable[[object], bytes],
         end: int = 0,
         last: int = 0,
-        encode: Callable[[object], bytes] = pack,
     ) -> None:
         """``end`` and ``last``: the end and checksum of the last frame. An empty file has no
         end, and may continue the chain of another file."""

@@ -28,7 +28,7 @@ class Author(msgspec.Struct, array_like=True, frozen=True):
 
 class Start(msgspec.Struct, array_like=True, tag=0):
     """``position``: that of the first change that is added in this segment. ``sent``: see
-    ``Sent``."""
+    ``SentMark``."""
 
     author: Author
     position: int
@@ -69,7 +69,7 @@ class Surroundings(msgspec.Struct, array_like=True, tag=2):
     inodes: list[tuple[Attributes, int]]
 
 
-class Sent(msgspec.Struct, array_like=True, tag=3):
+class SentMark(msgspec.Struct, array_like=True, tag=3):
     """The changes before this position are applied, or saved for `tidefs salvage`."""
 
     position: int
@@ -81,6 +81,6 @@ class Renumbering(msgspec.Struct, array_like=True, tag=4):
     numbers: list[tuple[int, int]]
 
 
-JournalEntry = Start | Made | Surroundings | Sent | Renumbering
+JournalEntry = Start | Made | Surroundings | SentMark | Renumbering
 
 encode_entry = msgspec.msgpack.Encoder().encode

@@ -25,7 +25,7 @@ from .entries import (
     JournalEntry,
     Made,
     Renumbering,
-    Sent,
+    SentMark,
     Start,
     Surroundings,
 )
@@ -157,7 +157,7 @@ def _apply(contents: JournalContents, entry: JournalEntry) -> None:
         case Start():
             contents.start = contents.start or entry
             contents.sent = max(contents.sent, entry.sent)
-        case Sent():
+        case SentMark():
             contents.sent = max(contents.sent, entry.position)
         case Renumbering():
             contents.renumber(dict(entry.numbers))

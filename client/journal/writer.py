@@ -12,7 +12,7 @@ import logging
 from collections import deque
 from collections.abc import Callable, Iterable, Mapping
 from contextlib import suppress
-from dataclasses import dataclass, field
+from itertools import chain
 
 from ...fs.attributes import Attributes
 from ...fs.codec import Buffer
@@ -25,7 +25,16 @@ from ..modlog.log import Record, WriteBackLog
 from ..modlog.views import LastSeen
 from ..servers.interface import LockOwner
 from .directory import JournalFiles
-from .entries import FIRST_LINE, Author, Made, Renumbering, Sent, Start, Surroundings, encode_entry
+from .entries import (
+    FIRST_LINE,
+    Author,
+    Made,
+    Renumbering,
+    SentMark,
+    Start,
+    Surroundings,
+    encode_entry,
+)
 
 log = logging.getLogger(__name__)
 
@@ -34,14 +43,6 @@ SPARE_BYTES = JOURNAL_STREAM_BYTES + 768 * KIB
 SEGMENT_BYTES = 32 * MIB
 PIECE_BYTES = MIB
 RETRY_NS = 10**9
-
-
-@dataclass(slots=True)
-class _Writes:
-    """The data of one record: how much the journal has, and the ranges that it lacks."""
-
-    stored_bytes: int = 0
-    missing: IntervalSet = field(default_factory=IntervalSet)
 
 
 class JournalWriter:
@@ -70,14 +71,16 @@ class JournalWriter:
         """Whether a segment was deleted, so that the next change needs a new one."""
         self._described: set[int] = set()
         """The inodes whose attributes and directory were stored since the last batch."""
-        self._writes: dict[Record, _Writes] = {}
+        self._written_bytes: dict[Record, int] = {}
+        self._missing: dict[Record, IntervalSet] = {}
+        """The ranges that the journal lacks, for the records in ``streams``."""
         self._locked: dict[LockOwner, set[int]] = {}
         """The files that each process has had locked since the log was empty."""
 
     def attach(self, changes: WriteBackLog, last_seen: LastSeen) -> None:
         self._log = changes
         self._last_seen = last_seen
-        changes.on_renumber = self._renumber
+        changes.on_renumber.append(self._renumber)
 
     # --- space
 
@@ -120,7 +123,7 @@ class JournalWriter:
         file = self.files.disk.open(self.files.path(self._number), create=True)
         try:
             last = 0 if self._file is None else self._file.last
-            frames = FrameFile(file, FIRST_LINE, last=last, encode=encode_entry)
+            frames = FrameFile(file, FIRST_LINE, encode_entry, last=last)
             frames.append(Start(self._author(), self._log.end, self._sent, self._clock.wall_ns()))
         except TideError:
             file.close()
@@ -225,43 +228,37 @@ class JournalWriter:
         return tuple(sorted(locked))
 
     def wrote(self, record: Record, offset: int, data: Buffer) -> bool:
-        writes = self._writes.get(record)
-        if writes is None:
-            writes = self._writes[record] = _Writes()
-        writes.stored_bytes += len(data)
-        if writes.stored_bytes <= JOURNAL_STREAM_BYTES:
+        total = self._written_bytes[record] = self._written_bytes.get(record, 0) + len(data)
+        if total <= JOURNAL_STREAM_BYTES:
             return self.changed(record, data, offset)
-        is_first = not writes.missing
-        writes.missing.add(offset, offset + len(data))
-        if is_first:
-            self.streams.setdefault(record.result.inode, []).append(record)
-        return not is_first or self.changed(record, b"", is_partial=True)
+        if record in self._missing:
+            self._missing[record].add(offset, offset + len(data))
+            return True
+        self._missing[record] = IntervalSet([(offset, offset + len(data))])
+        self.streams.setdefault(record.result.inode, []).append(record)
+        return self.changed(record, b"", is_partial=True)
 
     def catch_up(self, inode: int = 0) -> bool:
         for stream in [inode] if inode else list(self.streams):
-            for record in self.streams[stream]:
-                if not self._complete(record):
+            records = self.streams[stream]
+            while records:
+                if not self._complete(records[0]):
                     return False
+                del self._missing[records.pop(0)]
             del self.streams[stream]
         return True
 
     def _complete(self, record: Record) -> bool:
         """Store the missing data of a record, as it is now. What is not cached is committed."""
-        missing = self._writes[record].missing
         file = record.file
-        for start, end in [
-            part for range_ in missing for part in file.unsaved.pinned_ranges(*range_)
-        ]:
+        cached = (file.unsaved.pinned_ranges(*missing) for missing in self._missing[record])
+        for start, end in chain.from_iterable(cached):
             for at in range(start, end, PIECE_BYTES):
                 data = file.data.get(at, min(end, at + PIECE_BYTES))
-                if not (
-                    self.prepare(len(data)) and self.changed(record, data, at, is_partial=True)
-                ):
+                if not self.prepare(len(data)):
                     return False
-        if not (self.prepare() and self.changed(record, b"")):
-            return False
-        missing.clear()
-        return True
+                self.changed(record, data, at, is_partial=True)
+        return self.prepare() and self.changed(record, b"")
 
     def _renumber(self, numbers: Mapping[int, int]) -> None:
         for inode in self.streams.keys() & numbers.keys():
@@ -277,7 +274,7 @@ class JournalWriter:
             return
         self._sent = taken
         self._forget_taken()
-        self._append(Sent(taken))
+        self._append(SentMark(taken))
         with suppress(TideError):  # ``erase`` tries again
             while len(self._segments) > 1 and self._segments[1][1] <= taken:
                 self.files.remove_segment(self._segments[0][0])
@@ -288,14 +285,13 @@ class JournalWriter:
         self._described.clear()
         if not self._log.count:
             self._locked.clear()
-        if self._writes:
-            self._writes = {
-                one: data for one, data in self._writes.items() if one.position >= taken
-            }
-        for inode, records in list(self.streams.items()):
-            records[:] = (record for record in records if record.position >= taken)
-            if not records:
-                del self.streams[inode]
+        for record in list(self._written_bytes):
+            if record.position < taken:
+                del self._written_bytes[record]
+                if self._missing.pop(record, None) is not None:
+                    self.streams[record.result.inode].remove(record)
+                    if not self.streams[record.result.inode]:
+                        del self.streams[record.result.inode]
 
     def hand_over(self) -> None:
         self._forget_taken()

@@ -496,7 +496,7 @@ class WriteBackLog:
     def __init__(self, bound: Mapping[int, Iterable[LockOwner]]) -> None:
         """``bound``: see ``LockingProcesses.bound``."""
         self._bound = bound
-        self.on_renumber: Callable[[Mapping[int, int]], None] | None = None
+        self.on_renumber: list[Callable[[Mapping[int, int]], None]] = []
         self._records: deque[Record] = deque()
         self._touched: dict[int, int] = {}
         self.touches: Callable[[int], bool] = self._touched.__contains__
@@ -764,8 +764,8 @@ class WriteBackLog:
 
     def renumber(self, numbers: Mapping[int, int]) -> None:
         """Give inodes numbers that the log does not use yet."""
-        if self.on_renumber is not None:
-            self.on_renumber(numbers)
+        for tell in self.on_renumber:
+            tell(numbers)
         for record in self._records:
             record.renumber(numbers)
         made = {numbers.get(inode, inode): record for inode, record in self._made.items()}

@@ -26,7 +26,7 @@ from typing import NamedTuple, Protocol, cast
 
 import trio
 
-from ....fs.codec import checksum
+from ....fs.codec import checksum, pack
 from ....fs.errors import Code, TideError
 from ....fs.limits import KIB, MIB
 from ....fs.ports.disk import Disk
@@ -301,7 +301,7 @@ class Journal:
         async with self._rewriting:
             path = temporary_path(self._path)
             self._remove_if_exists(path)
-            file = FrameFile(self._disk.open(path, create=True), FIRST_LINE)
+            file = FrameFile(self._disk.open(path, create=True), FIRST_LINE, pack)
             self._next = file
             try:
                 await self._copy(file)
@@ -417,7 +417,7 @@ class Journal:
         """Do the part of ``begin`` that is essential for an intact journal, and writes nothing."""
         if self._found is None:
             raise TideError(Code.CORRUPT, "the journal is missing from the cache directory")
-        self._opened = FrameFile(self._disk.open(self._path), FIRST_LINE, *self._found)
+        self._opened = FrameFile(self._disk.open(self._path), FIRST_LINE, pack, *self._found)
 
     async def begin(self) -> None:
         """Open the loaded journal for writing."""
@@ -429,7 +429,7 @@ class Journal:
             file = self._disk.open(self._path)
             if self.damage is not None:
                 file.truncate(self._found[0])
-            self._opened = FrameFile(file, FIRST_LINE, *self._found)
+            self._opened = FrameFile(file, FIRST_LINE, pack, *self._found)
         self._file, self._opened = self._opened, None
         self._remove_if_exists(temporary_path(self._path))
         if self.has_format_1:

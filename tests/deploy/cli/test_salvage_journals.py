@@ -35,7 +35,7 @@ def journal(*more):
     """A locked journal with a write to a file, and its rename."""
     files = JournalFiles(RealDisk(default_directory()), "one", 5)
     files.create()
-    frames = FrameFile(files.disk.open(files.path(1), create=True), FIRST_LINE, encode=encode_entry)
+    frames = FrameFile(files.disk.open(files.path(1), create=True), FIRST_LINE, encode_entry)
     start = Start(Author("one", 0, "strict", POINT.encode(), ROOT), 0, 0, 0)
     for entry in (start, made(0, data=b"text"), made(1, Rename(ROOT, b"a", ROOT, b"b", 0)), *more):
         frames.append(entry)
