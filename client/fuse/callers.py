@@ -274,14 +274,38 @@ def lineage(thread: int) -> Iterator[int]:
 def open_files(thread: int) -> set[int] | None:
     """The st_ino of each file of which a thread has a descriptor; None if that is unknown. Unlike
     stat(2) of the descriptors, reading fdinfo sends no request to this mount."""
-    numbers: list[bytes] = []
     try:
-        for descriptor in Path(f"{directory_of(thread)}/fdinfo").iterdir():
-            with suppress(FileNotFoundError):
-                numbers += re.findall(rb"\nino:\s*(\d+)", descriptor.read_bytes())
+        return set(filter(None, _file_numbers(thread))) or None
     except OSError:
         return None
-    return set(map(int, numbers)) or None
+
+
+def _file_numbers(thread: int) -> Iterator[int | None]:
+    """The st_ino for each descriptor; None before Linux 5.14. Raises OSError."""
+    for descriptor in Path(f"{directory_of(thread)}/fdinfo").iterdir():
+        with suppress(FileNotFoundError):
+            found = re.search(rb"\nino:\s*(\d+)", descriptor.read_bytes())
+            yield None if found is None else int(found[1])
+
+
+def is_closed_by_all(number: int, thread: int, opener: int) -> bool:
+    """Whether the file with this st_ino is known to be open neither in a closing thread, nor in
+    the thread that opened it, nor in their descendants. close(2) removes its descriptor before it
+    sends FLUSH (fs/open.c)."""
+    if not (thread and opener):
+        return False
+    pending = [*dict.fromkeys((opener, thread))]
+    try:
+        while pending:
+            process = pending.pop()
+            if any(found in (number, None) for found in _file_numbers(process)):
+                return False
+            for task in threads_of(process):
+                children = Path(f"{directory_of(process)}/task/{task}/children").read_bytes()
+                pending += map(int, children.split())
+    except OSError:
+        return False
+    return True
 
 
 def mapped_files(process: int) -> set[int]:

@@ -286,6 +286,14 @@ class FileOperations:
 
     # --- flush, fsync and release
 
+    def before_flush(
+        self, handle: int, owner: int, is_last: Callable[[], bool], *, inherited: bool
+    ) -> None:
+        """Let the last close(2) of an open file publish its changes, whoever has made them."""
+        opened = self._open_files.handles.get(handle)
+        if opened.is_left_unpublished(owner, inherited) and is_last():
+            opened.written_by(owner)
+
     def flush(
         self, handle: int, owner: int | None = None, *, inherited: bool = False
     ) -> MaybeAwaitable[None]:

@@ -234,6 +234,13 @@ class FileSystem(Protocol):
         """
         ...
 
+    def before_flush(
+        self, handle: int, owner: int, is_last: Callable[[], bool], *, inherited: bool
+    ) -> None:
+        """Precedes ``flush`` in a mode with session semantics. ``is_last`` tells whether no other
+        descriptor of the file is open, and is called only if that matters."""
+        ...
+
     def flush(
         self, handle: int, owner: int | None = None, *, inherited: bool = False
     ) -> MaybeAwaitable[None]:

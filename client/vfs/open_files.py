@@ -123,6 +123,10 @@ class OpenFile:
     def written_by(self, owner: int | None) -> None:
         """Record the writing process. This matters only in modes where a close publishes."""
 
+    def is_left_unpublished(self, owner: int, inherited: bool) -> bool:
+        """Whether changes of the data would remain unpublished after a close(2) by ``owner``."""
+        return False
+
     def check_not_lost(self) -> None:
         """Raise EIO if locks were lost while the file was open."""
         if self.lost:

@@ -97,6 +97,7 @@ class Vfs:
         self.write = files.write
         self.fsync = files.fsync
         self.begin_read = files.begin_read
+        self.before_flush = files.before_flush
         self.flush = files.flush
         self.flush_unreported = files.flush_unreported
         self.release = files.release

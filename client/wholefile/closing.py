@@ -45,8 +45,8 @@ class Closing:
     ) -> MaybeAwaitable[None]:
         """Publish at the close(2) of a process that has written. The kernel does not report whether
         this is the last close. A shell opens a file and closes a second descriptor of it before it
-        starts the program that writes. So the writes of other processes are published by
-        ``release``."""
+        starts the program that writes. So the changes of other processes are published by a
+        close that the driver knows to be the last (``before_flush``), or else by ``release``."""
         if not opened.container.changed or not opened.published_by(owner, inherited):
             return None
         if self._metadata.is_unlinked(opened.file.inode):

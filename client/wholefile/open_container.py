@@ -87,6 +87,12 @@ class OpenContainer(OpenFile):
             return bool(self.writers)
         return owner in self.writers or (None in self.writers and not inherited)
 
+    def is_left_unpublished(self, owner: int, inherited: bool) -> bool:
+        if not (self.emptied or self.writers) or self.copy is None:
+            return False
+        has_data = bool(self.copy.size or self.file.size)
+        return has_data and self.copy.changed and not self.published_by(owner, inherited)
+
 
 def has_copy(opened: OpenFile | None) -> TypeGuard[OpenContainer]:
     """Whether an open file uses a container."""

@@ -261,6 +261,9 @@ class MemoryFileSystem:
         old[offset : offset + len(data)] = data
         return len(data)
 
+    def before_flush(self, *_: object, inherited: bool) -> None:
+        pass
+
     def flush_unreported(self, handle: int) -> None:
         self.calls.append("flush_unreported")
 

@@ -16,7 +16,7 @@ from ....fs.limits import LOCK_END
 from ...servers.future import settled
 from ...servers.maybe_awaitable import MaybeAwaitable
 from ...vfs.interface import Caller, Known, LockRange, NewAttributes, OpenedFile
-from ..callers import has_inherited, is_exiting
+from ..callers import has_inherited, is_closed_by_all, is_exiting
 from ..dispatch import WaitQueued
 from ..protocol import opcodes as o
 from ..protocol.opcodes import Opcode
@@ -206,11 +206,19 @@ class FileHandlers:
             return None
         if self._unsettled:
             self._postponed.settle_opens()
-        inherited = self._served.session_semantics and has_inherited(
-            thread, self._mappings.opener(handle)
-        )
+        inherited = False
+        if self._served.session_semantics:
+            inherited = has_inherited(thread, self._mappings.opener(handle))
+            is_last = partial(self._is_last_close, header, handle)
+            self._vfs.before_flush(handle, owner, is_last, inherited=inherited)
         flushing = self._vfs.flush(handle, owner, inherited=inherited)
         return None if flushing is None else self._flushed(thread, handle, flushing)
+
+    def _is_last_close(self, header: Header, handle: int) -> bool:
+        """close(2) does not wait for RELEASE (fs/fuse/file.c, ``fuse_file_put``), so a kill could
+        lose what only that request publishes."""
+        number = self._served.numbering(header[NODEID])
+        return is_closed_by_all(number, header[PID], self._openers.thread_of(handle))
 
     async def _flushed(self, thread: int, handle: int, flushing: Awaitable[None]) -> None:
         """Await a flush. If the closing process is exiting, its error counts as unreported."""

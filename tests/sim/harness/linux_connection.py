@@ -141,6 +141,7 @@ class Connection:
         vfs.kernel = caches
         # No thread exits, but the driver takes one that the real /proc lacks for exiting.
         vfs.flush_unreported = lambda handle: None
+        vfs.before_flush = lambda *_, **__: None  # it would inspect the real /proc
 
     async def _send_until_closed(self, caches: _Notifier) -> None:
         with self._sending:
