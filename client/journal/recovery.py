@@ -8,7 +8,7 @@ ends too, the next one continues at the position that the servers report.
 from __future__ import annotations
 
 import logging
-from collections.abc import Callable, Collection, Container
+from collections.abc import Callable, Collection, Container, Iterable
 from contextlib import AbstractAsyncContextManager, suppress
 from typing import NamedTuple, Protocol
 
@@ -56,6 +56,9 @@ class OfflineFacts(Protocol):
         """The changes before this position are sent, or in the offline log."""
 
     def to_remote(self, inode: int) -> int: ...
+
+    async def show(self, inodes: Iterable[int]) -> None:
+        """Update the cache after a replay has changed these inodes on the servers."""
 
 
 class _Entries(NamedTuple):
@@ -145,6 +148,8 @@ class JournalRecovery:
             await files.remove_durably()
             with suppress(TideError):  # the servers then forget the log after a year
                 await core.write_back.end_journal()
+        if offline is not None:
+            await offline.show(contents.seen)
         if records:
             log.info("replayed %d changes from the journal of an earlier mount", len(records))
 

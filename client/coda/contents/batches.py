@@ -20,10 +20,15 @@ class BufferedPositions:
 
     def __init__(self, servers: DisconnectableServers) -> None:
         self._in_flight = servers.doubts.in_flight
+        self._revalidation = servers.revalidation
+        self._to_local = servers.numbers.to_local
         self.to_remote = servers.numbers.to_remote
 
     def position(self, journal: int) -> int:
         return self._in_flight.buffered(journal).position
+
+    async def show(self, inodes: Iterable[int]) -> None:
+        await self._revalidation.show([*map(self._to_local, inodes)])
 
 
 class SentBatches:

@@ -228,6 +228,13 @@ class Revalidation:
                 due_s = trio.current_time() + exact_delay(failures, RECALLED_S, INTERVAL_S)
                 failures += 1
 
+    async def show(self, inodes: list[int]) -> None:
+        """Bring changes that this machine has made in another session into the tree. A connected
+        mount sees them anyway, and compares these inodes first if it becomes weakly connected."""
+        self.recalled(inodes)
+        if self._is_active:
+            await _succeeds(self.refresh(inodes))
+
     async def _pass(self) -> None:
         """Visit every cached inode, in a circle that begins where the last pass was interrupted."""
         self.unpin()
