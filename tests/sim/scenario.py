@@ -400,6 +400,8 @@ class Scenario:
             before = waiting
             with trio.move_on_after(LIVENESS_MAX_S):
                 await self._all_done(cluster)
+                while _left_journals(cluster):  # noqa: ASYNC110 - the disk tells nobody
+                    await trio.sleep(1.0)
                 await all_sent(cluster)
                 await check_agreement(cluster)
                 await self._space_is_given_back(cluster)
@@ -439,7 +441,7 @@ class Scenario:
         administrator."""
         waiting = [each.worker.doing() for each in self._applications if not each.done.is_set()]
         waiting += [caller.doing() for caller in cluster.callers if not caller.done.is_set()]
-        waiting = waiting or unsent(cluster)
+        waiting = _left_journals(cluster) or waiting or unsent(cluster)
         return waiting or ["unmounting", cluster.admin.doing()]
 
     # --- checks --------------------------------------------------------------------------------
@@ -530,3 +532,7 @@ class Scenario:
         visitor = Process(cluster, host)
         ports, scope = visitor.begin(visitor.no_disk())
         await visitor.live(scope, partial(open_session(cluster), ports, work, host))
+
+
+def _left_journals(cluster: Cluster) -> list[str]:
+    return [f"{one.host} has not sent a journal" for one in cluster.clients if one.left_journals()]

@@ -8,13 +8,15 @@ from collections.abc import Awaitable, Callable
 from functools import partial
 
 import trio
+from tidefs.client.journal.directory import all_journals
 from tidefs.client.vfs.interface import FileSystem
 from tidefs.fs.ports import Ports
 
 from ..workloads.rivals import Rival
 from ..workloads.sharers import Sharer
 from ..workloads.workload import Worker
-from .checkers.disconnection import catch_up, is_behind
+from .checkers.conditions import Death
+from .checkers.disconnection import LOOK_AGAIN_S, catch_up, is_behind
 from .cluster import Cluster, Process
 from .crash_disk import CrashDisk
 from .ports import SimulatedRandomness
@@ -95,6 +97,7 @@ class ClientHost(Process):
         self.disk = CrashDisk(SimulatedRandomness(f"{cluster.seed} {host} disk"))
         self._watched: WatchedDisk | None = None
         self._crashes = 0
+        self._left_journals: list[int] = []
         self._released = trio.Event()
         self._arrivals = trio.Event()
 
@@ -118,6 +121,13 @@ class ClientHost(Process):
         self._watched = WatchedDisk(self.disk, self.host, cluster.trace, cluster.postman)
         return self.begin(self._watched)
 
+    def has_journal(self, journal: int) -> bool:
+        return any(one.id == journal and one.segments() for one in all_journals(self.disk))
+
+    def left_journals(self) -> list[int]:
+        """The journals of dead mounts that are still on the disk."""
+        return [one for one in self._left_journals if self.has_journal(one)]
+
     def release(self) -> None:
         """Unmount once all applications have left; no more will arrive."""
         self._released.set()
@@ -128,7 +138,7 @@ class ClientHost(Process):
         self.applications.append(application)
         self._arrivals.set()
 
-    def stop(self, *, machine: bool) -> None:
+    def stop(self, *, machine: bool, is_in_write: bool = False) -> None:
         assert self._watched is not None
         self._watched.dead = True
         if machine and is_behind(self.cluster, self.host):
@@ -142,6 +152,9 @@ class ClientHost(Process):
             self.disk.crash(SimulatedRandomness(seed))
         else:
             self.disk.kill()
+        self._left_journals = [one.id for one in all_journals(self.disk)]
+        death = Death(self.host, trio.current_time(), machine, is_in_write)
+        self.cluster.conditions.deaths.append(death)
         self.mounted = False
         for application in self.applications:
             application.worker.client_died()
@@ -154,7 +167,7 @@ class ClientHost(Process):
     def die_writing(self, writes: int, *, machine: bool) -> None:
         """Die in the middle of a disk write, ``writes`` writes from now."""
         assert self._watched is not None
-        self._watched.on_death = partial(self.stop, machine=machine)
+        self._watched.on_death = partial(self.stop, machine=machine, is_in_write=True)
         seed = f"{self.cluster.seed} {self.host} write {self.lives} {writes}"
         self.disk.die_after_writes(writes, SimulatedRandomness(seed))
 
@@ -171,6 +184,10 @@ class ClientHost(Process):
         async with trio.open_nursery() as nursery:
             for program in self.programs:
                 nursery.start_soon(program, vfs)
+            # A mount waits only so long for the replay. Then an application would conflict with
+            # its own changes.
+            while self.left_journals() and not self._goes_on:  # noqa: ASYNC110
+                await trio.sleep(LOOK_AGAIN_S)
             if self._is_behind:
                 await trio.sleep_until(self.died_s + RESTART_AFTER_S)
                 await catch_up(self.cluster, self.host, vfs)

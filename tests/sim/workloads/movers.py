@@ -75,11 +75,14 @@ class Mover(Sharer):
         await (await user.create(_path(f"lock-{self._host}"), 0o644)).close()
         for _ in range(FIRST_FILES):
             await self._add()
-
-    async def attach(self, user: User) -> None:
-        await super().attach(user)
         self._lives += 1
-        self._unsent = []
+
+    def client_died(self) -> None:
+        """After a kill, the next mount sends the buffered changes as if nothing had happened."""
+        if self._user is not None and self._machine_name and self._machine.lost_power:
+            self._lives += 1
+            self._unsent = []
+        super().client_died()
 
     async def finish(self) -> None:
         await super().finish()

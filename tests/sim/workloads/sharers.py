@@ -11,7 +11,7 @@ import random
 from abc import ABC, abstractmethod
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
-from typing import TypeVar
+from typing import TYPE_CHECKING, TypeVar
 
 import trio
 from tidefs.fs.errors import Code, TideError
@@ -20,7 +20,11 @@ from ..harness.checkers.conditions import ViolationError
 from ..harness.checkers.lock_book import Client
 from ..harness.checkers.model import Path, Tree
 from ..harness.cluster import Cluster
+from ..harness.determinism import HOST
 from ..harness.user import OpenFile, User, as_text
+
+if TYPE_CHECKING:
+    from ..harness.client_host import ClientHost
 
 T = TypeVar("T")
 
@@ -55,6 +59,12 @@ class Sharer(ABC):
         self._user: User | None = None
         self._files: dict[Path, OpenFile] = {}
         self._doing = "has not begun"
+        self._machine_name = ""
+
+    @property
+    def _machine(self) -> "ClientHost":
+        """The client on which it works, or has worked last."""
+        return next(one for one in self._cluster.clients if one.host == self._machine_name)
 
     @property
     def user(self) -> User:
@@ -68,7 +78,7 @@ class Sharer(ABC):
 
     async def attach(self, user: User) -> None:
         """Work through this mount."""
-        self._user = user
+        self._user, self._machine_name = user, HOST.get()
 
     async def work(self, steps: int) -> None:
         """Perform ``steps`` actions."""

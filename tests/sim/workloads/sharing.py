@@ -7,7 +7,7 @@ from ..harness.checkers.lock_book import Book
 from ..harness.cluster import Cluster
 from ..harness.nemesis_locks import LOCK_FAULTS
 from ..harness.nemesis_outages import OUTAGE
-from ..harness.options import DEATHS, Options
+from ..harness.options import Options
 from .appenders import Appender, Journal
 from .lockers import Locker
 from .mail import Mailer, Spool
@@ -16,7 +16,7 @@ from .synced_loggers import make_synced_loggers
 from .tallies import Counter, Tally
 
 POWER_LOSSES = frozenset({"crash_chunkserver", "crash_chunkservers"})
-UNSAFE = POWER_LOSSES | {*DEATHS, *LOCK_FAULTS, OUTAGE, "isolate"}
+UNSAFE = POWER_LOSSES | {"crash_client", *LOCK_FAULTS, OUTAGE, "isolate"}
 """The faults under which data that is closed but not synced may be lost."""
 
 

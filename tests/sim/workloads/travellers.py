@@ -7,6 +7,7 @@ import re
 from collections.abc import Awaitable, Callable, Collection
 from contextlib import suppress
 from functools import partial
+from math import inf
 from typing import TypeVar
 
 import trio
@@ -116,15 +117,13 @@ class Traveller(Sharer):
         super().detach()
         self._machine.when_it_dies.append(self._lose_memory)
 
-    @property
-    def _machine(self):
-        return next(one for one in self._cluster.clients if one.host == self._host)
-
     def _lose_memory(self) -> None:
         mount = self._cluster.mounts.get(self._host)
         if mount is not None:  # otherwise it was unmounted, which flushed everything
             taken = mount.vfs.core.changes.taken
-            if died_taking_over(mount.disconnection):
+            if not self._machine.lost_power:  # the journal has the others
+                taken = inf
+            elif died_taking_over(mount.disconnection):
                 taken = 0
             self._updates.die(self._host, trio.current_time(), taken)
         if self._machine.lost_power:

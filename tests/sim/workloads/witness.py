@@ -71,9 +71,12 @@ class Witness(Sharer):
         )
 
     def client_died(self) -> None:
-        """Record the death: a suffix of the unsynced changes may be lost, and nothing else."""
+        """Record the death: only a power loss may lose a suffix of the unsynced changes."""
         if self._life is not None:
-            self._life.died, self._life = self._history.now, None
+            machine = self._machine
+            has_journal = partial(machine.has_journal, self.user.vfs.core.journal.id)
+            self._life.end(self._history.now, has_journal, loses_power=machine.lost_power)
+            self._life = None
         super().client_died()
 
     async def finish(self) -> None:

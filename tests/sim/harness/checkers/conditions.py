@@ -3,8 +3,11 @@
 from collections.abc import Container
 from dataclasses import astuple, dataclass, field
 from math import inf
+from typing import NamedTuple
 
 import trio
+from tidefs.client.journal.reader import INCOMPLETE
+from tidefs.client.journal.recovery import DAMAGED
 from tidefs.client.salvage.changes import Outcome
 from tidefs.deploy.fstest.stress.checkers.excused import (
     EXPIRED,
@@ -19,7 +22,7 @@ from tidefs.fs.errors import Code, TideError
 
 from ..calls import call_of
 from .excused import FAILED_CACHE, LACK_OF_SPACE
-from .expiries import Expiries, Loss, Session, Standing
+from .expiries import Expiries, Loss, Session, Standing, Subject
 from .timeline import Timeline
 
 _NO_SPACE = (Code.NO_SPACE, Code.OVER_QUOTA)
@@ -62,6 +65,15 @@ class Periods(list[Period]):
         )
 
 
+class Death(NamedTuple):
+    """The end of a mount by a fault."""
+
+    host: str
+    at_s: float
+    is_power_loss: bool
+    is_in_write: bool = False
+
+
 @dataclass
 class Conditions:
     """The faults and settings of the run so far."""
@@ -81,6 +93,7 @@ class Conditions:
     isolations: Periods = field(default_factory=Periods)
     """Of clients, for longer than a session lease, until they have renewed a session and sent
     their buffered changes."""
+    deaths: list[Death] = field(default_factory=list)
     failed_files: Periods = field(default_factory=Periods)
     """Failed write-backs in file caches. The subject is the host and the inode."""
     damaged: dict[tuple[str, int], float] = field(default_factory=dict)
@@ -179,10 +192,30 @@ class Conditions:
             for one in self._expired(host, at_s)
         ):
             return True
+        if any(self._explains(one, loss, subjects) for one in self._deaths(host, at_s)):
+            return True
         if change.cause.code in _NO_SPACE:
             return change.what not in _FREEING and self.lacked_space(0, at_s)
         is_damage = change.cause.code in (Code.DEVICE_ERROR, Code.BAD_CHECKSUM)
         return is_damage and change.what == "write" and self.power_losses.meet(0, at_s)
+
+    def _deaths(self, host: str, by_s: float) -> list[Death]:
+        return [one for one in self.deaths if one.host == host and one.at_s <= by_s]
+
+    def _explains(self, death: Death, loss: Loss, subjects: list[Subject]) -> bool:
+        """Whether a change from the journal of a dead mount has a cause for its loss. A kill is
+        none: another client must have changed its subjects since, or have used its locks."""
+        expiries, cause = self.expiries, loss.change.cause
+        if cause.detail in (DAMAGED, INCOMPLETE):
+            return death.is_power_loss or (death.is_in_write and cause.detail == DAMAGED)
+        is_lock_shared = any(
+            host != death.host and not locks.isdisjoint(loss.locks)
+            for (host, _), locks in expiries.locks_over.items()
+        )
+        if cause.code is Code.FENCED and is_lock_shared:
+            return True
+        since = Session(death.host, death.at_s, expired_s=death.at_s)
+        return expiries.was_contested(since, [*subjects, *loss.locks], loss.at_s)
 
     def _follows(self, host: str, loss: Loss, cause: Loss) -> bool:
         """Whether a loss follows from another in the same outage, or from lack of space."""
@@ -191,7 +224,8 @@ class Conditions:
             one.expired_s <= min(loss.at_s, cause.at_s)
             for one in self._expired(host, max(loss.at_s, cause.at_s))
         )
-        return loss.follows(cause) and (is_together or is_of_space)
+        is_replayed = bool(self._deaths(host, min(loss.at_s, cause.at_s)))
+        return loss.follows(cause) and (is_together or is_replayed or is_of_space)
 
     def _expired(self, host: str, since_s: float) -> list[Session]:
         """The sessions that expired in an isolation of the host that lasted until this time."""

@@ -1,9 +1,10 @@
-"""Checks that a client that died has lost only a suffix of its changes. Does no I/O.
+"""Checks that a killed client loses nothing, and one that loses power only a suffix. Does no I/O.
 
-A write-back mount sends its changes to the servers in order, soon after it makes them. When it
-dies, its synced changes survive, and a prefix of the others (``docs/spec/guarantees.md``). Its
-run therefore has a cut-off point: every operation that returned before that point is applied, and
-none that began after it. With one such point for each run that ended in death, the history must be
+A write-back mount sends its changes to the servers in order, soon after it makes them. After a
+kill, the next mount sends all the others from the journal (``docs/design/journal.md``). After a
+power loss, its synced changes survive, and a prefix of the others (``docs/spec/guarantees.md``).
+Such a run therefore has a cut-off point: every operation that returned before that point is
+applied, and none that began after it. With one such point for each power loss, the history must be
 linearizable.
 
 A client's reads after that point may reflect lost changes, and are ignored.
@@ -12,8 +13,9 @@ Data that needs chunks is outside that order: as on a local disk, only a sync or
 changes. Also as on a local disk, a close may report that there was no space for some of it.
 
 The changes that a running mount has buffered when its session expires take effect late, by the time
-its log is empty. Each may be lost only if the mount reports its file or name meanwhile
-(``replayed_objects.py``). Its reads in that period may reflect them, and are ignored.
+its log is empty. So do those of a dead mount, by the time its journal is gone. Each may be lost
+only if its machine reports its file or name meanwhile (``replayed_objects.py``). The mount's reads
+in that period may reflect them, and are ignored.
 """
 
 from collections import deque
@@ -61,6 +63,7 @@ class Delay:
 class Life:
     """One run of a mount. Operations that returned before ``synced`` are durable.
 
+    ``died``: when it lost power. The servers then had the ordered changes before ``sent``.
     ``refused``: the intervals in which data was written that was later refused for lack of space.
     """
 
@@ -73,17 +76,39 @@ class Life:
         """The moments before which a change is still buffered, each with ``added`` at that time."""
         self.synced = 0.0
         self.died = inf
+        self.sent = 0.0
         self.refused: list[tuple[float, float]] = []
+        self._has_journal: Callable[[], bool] | None = None
+
+    def end(self, now: float, has_journal: Callable[[], bool], *, loses_power: bool) -> None:
+        """Record the death of the mount. ``has_journal``: whether its journal still exists."""
+        if self._has_journal is not None:
+            return
+        self.look(now)
+        if self._unsent and not self._is_delayed:
+            self.delays.append(Delay(self._unsent[0][0]))
+        self._has_journal = has_journal
+        if loses_power:
+            self.died = now
+            self.sent = self._unsent[0][0] - 0.5 if self._unsent else now
+
+    @property
+    def _is_delayed(self) -> bool:
+        return bool(self.delays) and self.delays[-1].until == inf
 
     def look(self, now: float) -> None:
         """Update ``delays``."""
+        if self._has_journal is not None and not self._is_delayed:
+            return
         before, backlog = self._last, self._backlog()
+        if self._has_journal is not None and not self._has_journal():
+            backlog = backlog._replace(taken=backlog.added)
         losses = backlog.losses[self._losses_seen :]
         losses = [one for one in losses if one.change.outcome is not Outcome.WAITING]
         self._last, self._losses_seen = backlog, len(backlog.losses)
         if backlog.added > backlog.taken:
             self._unsent.append((now, backlog.added))
-        is_delayed = bool(self.delays) and self.delays[-1].until == inf
+        is_delayed = self._is_delayed
         if not is_delayed and self._unsent and (losses or backlog.expiries > before.expiries):
             self.delays.append(Delay(self._unsent[0][0]))
             is_delayed = True
@@ -114,16 +139,16 @@ class Lives:
         self._is_unordered = is_unordered
         self._mounts: dict[Hashable, Life] = {}
         self._of: dict[float, Life] = {}
+        self._returned: dict[float, float | None] = {}
 
     def of(self, mount: Hashable, backlog: Callable[[], Backlog] = Backlog) -> Life:
         """The ``Life`` of a mount."""
         return self._mounts.setdefault(mount, Life(backlog))
 
     def look(self, now: float) -> None:
-        """Look at the running mounts. Call it at every moment of the history."""
+        """Look at the mounts. Call it at every moment of the history."""
         for life in self._mounts.values():
-            if life.died == inf:
-                life.look(now)
+            life.look(now)
 
     def note(self, called: float, life: Life) -> None:
         """Assign the operation that was called at ``called`` to ``life``."""
@@ -131,17 +156,24 @@ class Lives:
 
     def judge(self, history: Sequence[Operation], judge: Judge) -> SearchVerdict:
         """The verdict, if each dead client lost the suffix that best explains the other results."""
-        history = [self._as_told(each) for each in self._delayed(history)]
-        verdict = judge(history)
-        return (
-            verdict
-            if verdict is not SearchVerdict.VIOLATION
-            else self._search(history, self._dead, judge)
-        )
+
+        def judge_late(some: Sequence[Operation]) -> SearchVerdict:
+            return judge([self._as_told(each) for each in self._delayed(some)])
+
+        verdict = judge_late(history)
+        dead = self._dead
+        if verdict is not SearchVerdict.VIOLATION or not dead:
+            return verdict
+        for life in dead[1:]:  # or the search would try it with all cut-off points of the others
+            alone = list(self._without(history, set(dead) - {life}, None))
+            if self._search(alone, [life], judge_late) is SearchVerdict.VIOLATION:
+                return verdict
+        return self._search(history, dead, judge_late)
 
     def least(self, history: Sequence[Operation]) -> list[Operation]:
         """The weakest history: what must be linearizable however much was lost."""
-        return list(self._without(map(self._as_told, self._delayed(history)), self._dead, None))
+        weakest = list(self._without(history, self._dead, None))
+        return [self._as_told(each) for each in self._delayed(weakest)]
 
     @property
     def _dead(self) -> list[Life]:
@@ -165,31 +197,39 @@ class Lives:
 
     def _possible_ends(self, history: Sequence[Operation], life: Life) -> list[float]:
         """The cut-off points that give different histories, the latest first."""
-        found = {life.died, life.synced}
+        first = max(life.synced, life.sent)
+        found = {life.died, first}
         for each in history:
             ordered = self._changes(each) and not self._is_unordered(each.what)
             if ordered and self._of.get(each.called) is life:
                 found |= {each.called - 0.5, each.returned or inf}
-        return sorted((end for end in found if life.synced <= end <= life.died), reverse=True)
+        return sorted((end for end in found if first <= end <= life.died), reverse=True)
 
     def _delayed(self, history: Sequence[Operation]) -> Iterator[Operation]:
+        changed: dict[int, set[str]] = {}
         for each in history:
             life = self._of.get(each.called)
-            delays = () if life is None or each.returned is None else life.delays
-            delay = next((one for one in delays if one.since <= each.returned < one.until), None)
+            delay = None if life is None else self._delay_of(life, each)
             if delay is None:
                 yield each
             elif self._changes(each):
-                contested = self._changed_by_others(history, life, delay)
+                if id(delay) not in changed:
+                    changed[id(delay)] = self._changed_by_others(history, life, delay)
+                contested = changed[id(delay)]
                 late = each._replace(
                     what=as_late(each.what, delay.reported, contested, delay.since)
                 )
-                if delay.until == inf:
+                if each.returned is None or delay.until == inf:
                     yield late._replace(returned=None, answer=NEVER)
                 else:
                     returned = delay.until - 1 / (2 + each.called)  # timestamps are distinct
                     answer = PERHAPS if is_optional(each.what, delay.reported) else DONE
                     yield late._replace(returned=returned, answer=answer)
+
+    def _delay_of(self, life: Life, each: Operation) -> Delay | None:
+        """An operation that a power loss has made optional still has the delay of its return."""
+        at = self._returned.get(each.called, each.returned) or 0
+        return next((one for one in life.delays if one.since <= at < one.until), None)
 
     def _changed_by_others(
         self, history: Sequence[Operation], life: Life | None, delay: Delay
@@ -226,6 +266,7 @@ class Lives:
             if life is None or life not in lives or _by(each, until or life.synced):
                 yield each
             elif (until is None or each.called <= until) and self._changes(each):
+                self._returned.setdefault(each.called, each.returned)
                 yield each._replace(returned=None, answer=NEVER)
 
     def _changes(self, operation: Operation) -> bool:

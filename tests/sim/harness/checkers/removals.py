@@ -4,7 +4,8 @@ The rules are those of "Buffered changes" in ``docs/design/outages.md``:
 
 1. A synced change disappears only through a call that can have seen it: one that had not returned
    when the change began.
-2. A mount that keeps running reports each change that it has acknowledged and not applied as made.
+2. A mount that keeps its power reports each change that it has acknowledged and not applied as
+   made. A kill changes nothing in that, since the next mount has its journal.
 3. Such a mount discards nothing. A version that it has not replaced itself, and that no other mount
    can have seen, is under its name, in a conflict copy, or in salvage.
 4. A removal or a rename destroys stored data only when the earlier versions of its mount are
@@ -36,7 +37,7 @@ class Change:
     lost_s: float = inf
     is_synced: bool = False
     sent_s: float = inf
-    """When it was known to have left the write-back log; infinite if the mount died before."""
+    """When it was known to have left the write-back log; infinite if the power failed before."""
     call: tuple[str, bytes] | None = None
     """For a change of names: the request, and the name that it gives or removes."""
     is_refused: bool = False

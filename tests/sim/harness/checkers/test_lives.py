@@ -1,4 +1,4 @@
-"""A client that died may have lost a suffix of its changes, and nothing else."""
+"""A client that lost power may have lost a suffix of its changes, and a killed one nothing."""
 
 from tidefs.client.salvage.changes import LostChange, Outcome
 from tidefs.deploy.fstest.stress.checkers.linearizability import Operation, SearchVerdict, check
@@ -136,6 +136,24 @@ def test_an_expiry_delays_a_buffered_change_and_only_its_own_reported_loss_drops
     assert not may_miss(40)
     assert not may_miss(40, reported=[("s", Outcome.LOST)])
     assert may_miss(40, reported=[("r", Outcome.LOST)])
+
+
+def test_the_changes_of_a_killed_mount_are_applied_when_its_journal_is_gone():
+    def may_miss(read_at, *, loses_power=False):
+        lives = Lives(only_looks)
+        life = lives.of("mount", lambda: Backlog(added=1))
+        lives.note(1, life)
+        lives.look(5)
+        life.end(10, iter((True, False)).__next__, loses_power=loses_power)
+        for moment in 15, 30:
+            lives.look(moment)
+        write = Operation("killed", Write("r", 1), 1, 5, OK)
+        read = Operation("other", Read("r"), read_at, read_at + 1, NO_ATTRIBUTE)
+        return lives.judge([write, read], lambda some: check(some, tree())) is SearchVerdict.OK
+
+    assert may_miss(20)
+    assert not may_miss(40)
+    assert may_miss(40, loses_power=True)
 
 
 def test_a_late_file_yields_its_name_and_stays_as_a_copy():

@@ -42,7 +42,7 @@ class Change:
     ended: float = inf
     """The latest time at which a change that failed, or whose mount died, can take effect."""
     is_volatile: bool = False
-    """Whether it was only in memory when the mount died."""
+    """Whether it was only in the write-back log when its machine lost power."""
     may_have_zeros: bool = False
     """Whether a power loss may have torn this write in place, or the data that it has read."""
     inode: int = 0
@@ -50,8 +50,8 @@ class Change:
     synced: bool = False
     """Whether a sync has returned that began later, or that was of this file."""
     logged: int = 0
-    """The end of the mount's write-back log after this change. (The log is in memory, as in other
-    write-back modes, until the servers or the offline log have its changes.)"""
+    """The end of the mount's write-back log after this change. (A power loss may take a change
+    from its journal, until the servers or the offline log have it.)"""
 
     @property
     def until(self) -> float:
@@ -106,10 +106,10 @@ class Updates:
             if change is own or (change.host == own.host and change.answered <= began):
                 change.synced = True
 
-    def die(self, host: str, now: float, taken: int) -> None:
+    def die(self, host: str, now: float, taken: float) -> None:
         """Record the death of the mount process on a host. Synced updates count as acknowledged,
-        even if the file was not closed. ``taken`` changes had left the write-back log; any of the
-        others may be lost."""
+        even if the file was not closed. The first ``taken`` changes of the write-back log survive;
+        a power loss may lose any of the others."""
         for change in self.changes:
             if change.host != host:
                 continue

@@ -161,14 +161,12 @@ class Versions:
             edit.ended = min(edit.ended, now)
             if edit.synced < inf or self.timeline.uptime_s(host, edit.ended, now) > SETTLED_S:
                 continue
-            in_memory = State.CONNECTED in self.timeline.states_in(host, edit.ended, edit.ended)
-            if not (is_running or power or in_memory):
+            if not (is_running or power):
                 continue
             edit.is_complete, edit.has_crashed = False, True
             for version in self._of(edit):
                 version.is_volatile = not version.is_synced
-                if version.is_volatile and (power or is_running):
-                    edit.is_torn = True
+                edit.is_torn |= version.is_volatile
         self.timeline.deaths.append((now, host))
 
     def _of(self, edit: Edit) -> list[Version]:
