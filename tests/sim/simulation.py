@@ -21,6 +21,7 @@ from .harness.options import (
     CLONES_IN,
     ELECTION_PATIENCES_MS,
     FAILING_DISKS_IN,
+    KILLS_IN,
     LOGGERS_IN,
     MAIL_IN,
     MAPPINGS_IN,
@@ -168,17 +169,8 @@ def _options(seed: int, how: How, chance: random.Random, broken: Mutation) -> Op
     is_fixed = how.mutation or how.clones or has_loggers
     if options.applications and not (is_fixed or mode_named(options.mode).disconnects):
         options = replace(options, volumes=random.Random(f"{seed} volumes").random() < VOLUMES_IN)
-    of_mail = random.Random(f"{seed} mail")
-    if not (how.mode or is_fixed) and of_mail.random() < MAIL_IN:
-        options = options.with_mail(of_mail)
-    elif not (how.mode or is_fixed):
-        of_mappings = random.Random(f"{seed} mappings")
-        if of_mappings.random() < MAPPINGS_IN:
-            options = options.with_mappings(of_mappings)
-        elif (of_outages := random.Random(f"{seed} outages")).random() < OUTAGES_IN:
-            options = options.with_outages(of_outages)
-        elif of_clones.random() < CLONES_IN:
-            options = options.with_clones(of_clones, None)
+    if not (how.mode or is_fixed):
+        options = _with_special_workload(seed, options, of_clones)
     if not how.mutation:
         patience_ms = random.Random(f"{seed} patience").choice(ELECTION_PATIENCES_MS)
         has_links = random.Random(f"{seed} links").random() < RANDOM_LINKS_IN
@@ -191,6 +183,20 @@ def _options(seed: int, how: How, chance: random.Random, broken: Mutation) -> Op
         if (of_disks := random.Random(f"{seed} disks")).random() < FAILING_DISKS_IN:
             options = options.with_failing_disks(of_disks)
     return _as_requested(replace(options, **broken.options), how)
+
+
+def _with_special_workload(seed: int, options: Options, of_clones: random.Random) -> Options:
+    if (of_mail := random.Random(f"{seed} mail")).random() < MAIL_IN:
+        return options.with_mail(of_mail)
+    if (of_mappings := random.Random(f"{seed} mappings")).random() < MAPPINGS_IN:
+        return options.with_mappings(of_mappings)
+    if (of_outages := random.Random(f"{seed} outages")).random() < OUTAGES_IN:
+        return options.with_outages(of_outages)
+    if of_clones.random() < CLONES_IN:
+        return options.with_clones(of_clones, None)
+    if (of_kills := random.Random(f"{seed} kills")).random() < KILLS_IN:
+        return options.with_kills(of_kills)
+    return options
 
 
 def _as_requested(options: Options, how: How) -> Options:

@@ -47,7 +47,9 @@ The faults, and why each is survivable:
   so that a majority of every configuration keeps its disks.
 - ``crash_chunkserver``, ``crash_chunkservers``: one chunkserver machine loses power, or all at
   once. Only data with an acknowledged fsync is guaranteed, and the model tracks that data.
-- ``kill_client``, ``crash_client``: data that was neither closed nor synced may be lost.
+- ``kill_client``: the data of open files may be lost. The next mount sends all else from the
+  journal. ``kill_buffering``: the same, as soon as the client has some buffered changes.
+- ``crash_client``: a suffix of the unsynced changes may be lost too.
 - ``slow_disk``: syncs and cold reads take up to a second.
 - ``full_disk``: one server has almost no space for a while. ENOSPC is then legitimate, and
   everything else continues.
@@ -64,6 +66,7 @@ Never injected: the loss of synced data on every replica, or on a majority of th
 """
 
 from collections.abc import Sequence
+from functools import partial
 from typing import TYPE_CHECKING
 
 import trio
@@ -90,6 +93,10 @@ DAYS_MAX = 3
 
 LIVES_MIN_S = (0.0, 4.0, 8.0)
 """Minimum uptimes before a client is killed: one that dies at once has nothing to lose."""
+
+KILL_BUFFERING = "kill_buffering"
+BUFFERED_CHANGES = (1, 2, 4, 8)
+BUFFER_LOOK_S, BUFFER_LOOKS = 0.01, 200
 
 CHUNK_FAULTS = ("kill_chunkserver", "crash_chunkserver", "crash_chunkservers", "flip_bit")
 """The faults that affect chunkservers."""
@@ -200,6 +207,22 @@ class Nemesis(OutageFaults, ChunkDiskFaults, MetaDiskFaults, CacheDiskFaults):
 
     def _kill_client(self) -> None:
         self._stop_client(machine=False)
+
+    def _kill_buffering(self) -> None:
+        cluster = self._cluster
+        client = self._random.choice(cluster.clients)
+        life, count = client.lives, self._random.choice(BUFFERED_CHANGES)
+
+        def look(looks: int) -> None:
+            if self._is_healed or not (looks and client.mounted and client.lives == life):
+                return
+            if cluster.logs[client.host].count < count:
+                cluster.postman.after(BUFFER_LOOK_S, partial(look, looks - 1))
+                return
+            self._note(f"kill {client.host}, which buffers changes")
+            client.stop(machine=False)
+
+        look(BUFFER_LOOKS)
 
     def _crash_client(self) -> None:
         self._stop_client(machine=True)

@@ -8,7 +8,7 @@ from typing import NamedTuple
 from tidefs.client.modes import MODES, ValidityBasis, mode_named
 from tidefs.fs.limits import RAFT_PATIENCE_MS
 
-from .nemesis import CHUNK_FAULTS, FAULTS, POWER_FAULTS
+from .nemesis import CHUNK_FAULTS, FAULTS, KILL_BUFFERING, POWER_FAULTS
 from .nemesis_cache_disks import CACHE_DISK_FAULTS, cache_disk_faults
 from .nemesis_chunk_disks import CHUNK_DISK_FAULTS, chunk_disk_faults
 from .nemesis_disconnection import DISCONNECTION_FAULTS
@@ -40,6 +40,9 @@ OUTAGES_IN = 0.1
 
 CLONES_IN = 0.1
 """The share of the runs after those that clone files."""
+
+KILLS_IN = 0.15
+"""The share of the runs after those in which clients with buffered changes are killed."""
 
 LOGGERS_IN, STRICT_LOGGERS_IN = 0.1, 0.2
 """The share of all runs that have synced loggers instead, and of the runs for mode ``strict``."""
@@ -233,9 +236,11 @@ class Options:
         """Whether mounts may use write-back.
 
         The data in the file cache of a dead client reappears later, which only some workloads
-        track.
+        track. Those with a directory of their own track the journal of a killed one.
         """
         mode, deaths = mode_named(self.mode), {*DEATHS, *POWER_OF_CLIENTS, "die_writing"}
+        if self.applications + self.movers and not (self.rivals or self.wandering):
+            deaths -= {"kill_client", "die_writing"}
         knows = self.mailers + self.travellers + self.authors > 0
         return mode.write_back and (
             knows or not mode.session_semantics or deaths.isdisjoint(self.faults)
@@ -460,12 +465,41 @@ class Options:
             faults=(OUTAGE, *chance.sample(others, chance.choice((0, 1, 2)))),
         )
 
+    def with_kills(self, chance: random.Random) -> "Options":
+        """A run in which clients with buffered changes are killed, with few other faults."""
+        clients = chance.choice((1, 2, 2))
+        mode, workers = chance.choice(
+            (
+                ("strict", {"applications": clients}),
+                ("afs", {"applications": clients}),
+                ("strict", {"movers": clients}),
+                ("afs", {"movers": clients}),
+                ("strict", {"appenders": clients}),
+                ("strict", {"home_witnesses": clients}),
+            )
+        )
+        others = ("kill_leader", "reset", "weather", "kill_chunkserver")
+        return replace(
+            self,
+            **dict.fromkeys(WORKERS, 0) | workers,
+            mode=mode,
+            members=chance.choice((1, 1, 1, 3)),
+            chunkservers=self.replicas,
+            clients=clients,
+            wandering=False,
+            volumes=False,
+            steps=chance.choice((40, 80)),
+            think_max_s=chance.choice((0.1, 0.5)),
+            pause_max_s=chance.choice((1.0, 3.0)),
+            faults=(KILL_BUFFERING, *chance.sample(others, chance.choice((0, 0, 1)))),
+        )
+
     def with_clones(self, chance: random.Random, mode: str | None) -> "Options":
         """A run in which applications clone files. A spare chunkserver allows drains, and volumes
         have their replica counts changed. ``mode`` None: a random one."""
         mode, clients = mode or chance.choice(PAGED), chance.choice((1, 2))
-        # The model of an application does not track what a dead client has buffered.
-        never = DEATHS if mode_named(mode).write_back else ()
+        # The model of an application does not track what a power loss takes from the journal.
+        never = POWER_OF_CLIENTS if mode_named(mode).write_back else ()
         return replace(
             self,
             **dict.fromkeys(WORKERS, 0) | {"applications": clients},
@@ -515,7 +549,7 @@ class Options:
         if mode.session_semantics or not mode.write_back or chance.random() < 0.5:
             return self
         faults = [fault for fault in self.faults if fault not in (*LOCK_FAULTS, "isolate")]
-        deaths = chance.choice((DEATHS, DEATHS[:1], DEATHS[1:]))
+        deaths = chance.choice((DEATHS, (DEATHS[0], KILL_BUFFERING), DEATHS[1:]))
         pause_max_s = chance.choice((0.6, 2.0, 6.0))
         options = replace(self, faults=(*faults, *deaths), pause_max_s=pause_max_s)
         homes = chance.choice((0, self.clients, self.clients, 2 * self.clients))
@@ -541,7 +575,7 @@ class Options:
         time."""
         faults = POWER_FAULTS if names == "power" else tuple(names.split(","))
         known = {*FAULTS, *LOCK_FAULTS, OUTAGE, EVICTION, *TAIL_FAULTS, *DISCONNECTION_FAULTS}
-        known |= {*CHUNK_DISK_FAULTS, *META_DISK_FAULTS, *CACHE_DISK_FAULTS}
+        known |= {KILL_BUFFERING, *CHUNK_DISK_FAULTS, *META_DISK_FAULTS, *CACHE_DISK_FAULTS}
         unknown = {*faults} - known
         assert not unknown, f"unknown: {unknown}"
         return replace(self, faults=faults, think_max_s=0.1)

@@ -31,6 +31,7 @@ from .cache_disks import BROKEN_CACHE_DISKS
 from .chunk_disks import BROKEN_CHUNK_DISKS
 from .disconnection import BROKEN_DISCONNECTION
 from .fault_scripts import restart_after_lost_replies, scripted, two_leaders_replicate_nothing
+from .journal import BROKEN_JOURNAL
 from .locks import BROKEN_LOCKS, TWO
 from .meta_disks import BROKEN_META_DISKS
 from .mounts import BROKEN_MOUNTS
@@ -218,6 +219,7 @@ MUTATIONS: dict[str, Mutation] = {
     **BROKEN_CACHE_DISKS,
     **BROKEN_CHUNK_DISKS,
     **BROKEN_DISCONNECTION,
+    **BROKEN_JOURNAL,
     **BROKEN_LOCKS,
     **BROKEN_META_DISKS,
     **BROKEN_MOUNTS,

@@ -26,6 +26,7 @@ NO_ORDER = "the history is not linearizable"
 NOWHERE = r"update \d+ of c\d is nowhere"
 WRONG_TREE = "the tree is not what it must be"
 STUCK = "waits for a stuck file"
+UNREPORTED = "is lost, and salvage has not received it|is neither in place"
 UNSYNCED = rf"{COMPLETE}|but \d+ are synced"
 
 CAUGHT_BY = {
@@ -85,8 +86,8 @@ CAUGHT_BY = {
     "recalls-late": (1, NO_ORDER),
     "forgets-who-goes": (1, NO_ORDER),
     "awaits-nobody": (1, NO_ORDER),
-    "syncs-nothing": (1, NO_ORDER),
-    "tells-bytes-first": (1, NO_ORDER),
+    "syncs-nothing": (4, NO_ORDER),
+    "tells-bytes-first": (3, NO_ORDER),
     "publishes-in-two-steps": (1, NO_ORDER),
     "forgets-to-publish": (1, NO_ORDER),
     "reads-the-newest": (2, "again: it was .*, and is"),
@@ -124,6 +125,11 @@ CAUGHT_BY = {
     "never-revalidates": (1, "has not seen a colleague's changes .* it is weakly connected"),
     "fixed-handshake-timeout": (1, "has not mounted"),
     "ages-for-an-hour": (1, "has not sent its changes .* it is weakly connected"),
+    "replays-no-last-change": (1, NO_ORDER),
+    "replays-no-last-move": (1, UNREPORTED),
+    "journals-no-data": (1, UNREPORTED),
+    "replays-applied-changes": (1, "without a revocation or a conflict"),
+    "replays-no-journal": (1, "has not sent a journal"),
     "recovers-no-end": (1, UNSYNCED),
     "shows-the-logged-size": (5, UNSYNCED),
     "cuts-open-tails": (1, UNSYNCED),
