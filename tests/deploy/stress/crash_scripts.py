@@ -84,18 +84,18 @@ class Script:
         encoded = b"".join(itertools.starmap(trace.encode, enumerate(records)))
         return read_run(trace.decode(encoded), "top")
 
-    def search(self, rules, seed=0, **limit):
+    def search(self, rules, seed=0, *, in_mode=changes_in_mode, **limit):
         run = self.run()
         is_mode = rules in MODES
-        changes = changes_in_mode(run, MODES[rules]) if is_mode else changes_if_only_synced(run)
+        changes = in_mode(run, MODES[rules]) if is_mode else changes_if_only_synced(run)
         search = Search(run, changes)
         for _ in search.steps(random.Random(seed).shuffle, **limit):
             pass
         return search
 
-    def states(self, rules, *, printed=False):
+    def states(self, rules, *, printed=False, in_mode=changes_in_mode):
         """The states as text, with the first bytes of each file. ``printed``: after any output."""
-        search = self.search(rules)
+        search = self.search(rules, in_mode=in_mode)
         assert search.is_complete
         crashes = [crash for one, crash in search.found.items() if one.printed_bytes or not printed]
         return {as_text(search.tree(crash)) for crash in crashes}

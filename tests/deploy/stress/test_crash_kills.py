@@ -1,4 +1,4 @@
-"""Each state that a real kill of the client leaves is among the states of its mode."""
+"""Each state that a real kill of the client leaves is among those of `kill_rules.py`."""
 
 import os
 import random
@@ -20,7 +20,9 @@ from tidefs.deploy.fstest.stress.crash_states.user_commands import UserCommands
 from tidefs.deploy.fstest.stress.model import StressPlan
 from tidefs.deploy.fstest.testbed.clients import Client
 from tidefs.deploy.fstest.testbed.layout import ScratchLayout
+from tidefs.tests.deploy.builds import changed_build
 from tidefs.tests.deploy.stress import random_calls
+from tidefs.tests.deploy.stress.kill_rules import changes_after_kill
 from tidefs.tests.depth import deep
 
 pytestmark = [pytest.mark.full, pytest.mark.mount]
@@ -61,8 +63,8 @@ def plan_in(mode):
     return StressPlan("", [], mode, mode, 1, [], [], [], 300, 0, crash_states=True, prepare=prepare)
 
 
-def all_states(run, mode):
-    search = Search(run, changes_in_mode(run, MODES[mode]))
+def all_states(run, mode, rules=changes_after_kill):
+    search = Search(run, rules(run, MODES[mode]))
     for _ in search.steps(random.Random(0).shuffle, states_max=100_000):
         pass
     assert search.is_complete
@@ -86,6 +88,33 @@ async def test_a_real_kill_leaves_one_of_the_enumerated_states(mode):
             assert survivor in all_states(run, mode), f"seed {seed}:\n{calls}"
         await client.stop()
         await testbed.unmount()
+
+
+async def test_a_replay_that_omits_the_last_change_leaves_none_of_them(tmp_path, monkeypatch):
+    """Only a power loss may leave such a state."""
+    defect = "client/journal/reader.py", "        return records\n", "        return records[:-1]\n"
+    script = "for name in a b c d e f g h; do echo data >$name; done; echo done"
+    plan = replace(plan_in("strict"), prepare="true", commands=[script])
+    async with testbeds.open_testbed(plan, print) as testbed:
+        commands = UserCommands(plan, Path(testbed.mounts[0].point, "recorded"))
+        run = await trio.to_thread.run_sync(record, commands, testbed.trace)
+        monkeypatch.setenv("PYTHONPATH", str(changed_build(tmp_path, defect)))
+        client = Client("killed", "strict", testbed.source, ScratchLayout(testbed.scratch))
+        await client.start()
+        for attempt in range(10):  # the mount may have sent everything just before the kill
+            directory = Path(client.point, f"killed-{attempt}")
+            await trio.to_thread.run_sync(directory.mkdir)
+            command = "env", "-C", directory, "sh", "-c", script
+            output = (await trio.run_process(command, capture_stdout=True)).stdout
+            await client.kill()
+            await client.start()
+            survivor = await trio.to_thread.run_sync(directories.read, directory), len(output)
+            if survivor not in all_states(run, "strict"):
+                break
+        await client.stop()
+        await testbed.unmount()
+    assert survivor not in all_states(run, "strict")
+    assert survivor in all_states(run, "strict", changes_in_mode)
 
 
 async def file_after_kill(mode, script):

@@ -29,7 +29,17 @@ from tidefs.tests.deploy.stress.crash_scripts import (
     as_text,
     data_of,
 )
+from tidefs.tests.deploy.stress.kill_rules import changes_after_kill
 from tidefs.tests.tiers import seeds
+
+
+@pytest.mark.parametrize("mode", MODES)
+@pytest.mark.parametrize("data", [b"new", b"new" + LARGE], ids=["small", "large"])
+def test_a_kill_loses_only_the_data_of_open_files(mode, data):
+    script = Script(f=b"old").create("t").write("t", data).close("t").rename("t", "f")
+    script.create("g").write("g", data).print()
+    states = script.states(mode, printed=True, in_mode=changes_after_kill)
+    assert states in ({"f=new g="}, {"f=new g=new"}, {"f=new g=", "f=new g=new"})
 
 
 @pytest.mark.parametrize("rules", RULES)
