@@ -503,6 +503,7 @@ class Scenario:
             await self._visit(cluster, "deleter", delete)
         if timeout.cancelled_caught:
             raise ViolationError("the deletion of all files does not come to an end")
+        await self._evict_the_dead(cluster)  # a silent session retains the files that it had open
         await check_no_chunk_files(cluster)
         check_state(cluster)
 
