@@ -8,7 +8,7 @@ import pytest
 from tidefs.fs.limits import KIB, MIB
 from tidefs.tests.bench.call_counts import counted_calls
 from tidefs.tests.sim.harness.stage import play
-from tidefs.tests.sim.scenes.outage_scenes import save
+from tidefs.tests.sim.scenes.outage_scenes import save, stay_alone
 
 pytestmark = pytest.mark.smoke
 
@@ -37,7 +37,7 @@ def calls_of(operation, size):
 
     async def scene(stage):
         files = {(b"%d" % number,): bytes([number + 1]) * size for number in range(ROUNDS)}
-        user = await stage.mount("c0", "afs")
+        user = stay_alone(await stage.mount("c0", "afs"))
         writer = await stage.mount("c1", "nfs")
         await save(user, (b"first",), b"x" * size)
         await user.sync_directory(())

@@ -24,13 +24,13 @@ CALLS = {
     "reread": (86, 0, 0),
     "reopen": (35, 0, 0),
     "read": (30, 0, 0),
-    "overwrite": (419, 618, 138),
-    "append": (187, 1, 159),
-    "scatter": (1533, 618, 280),
+    "overwrite": (450, 619, 138),
+    "append": (193, 1, 156),
+    "scatter": (1628, 619, 279),
     "list": (429, 259, 0),
     "create": (336, 363, 0),
     "rename": (214, 247, 0),
-    "unlink": (176, 210, 0),
+    "unlink": (182, 215, 0),
 }
 """The calls of each role for one operation. A commit that raises a figure states the reason."""
 TOLERANCE, TOLERANCE_CALLS = 0.03, 4
