@@ -40,6 +40,11 @@ class JournalFiles:
         )
 
     @property
+    def page_cache(self) -> str:
+        """An id that changes whenever the disk may have lost unsynced writes."""
+        return f"{self.disk.boot_id()} {self.disk.mount_id()}"
+
+    @property
     def is_locked(self) -> bool:
         """Whether this object has the lock."""
         return self._lock is not None

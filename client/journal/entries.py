@@ -28,12 +28,13 @@ class Author(msgspec.Struct, array_like=True, frozen=True):
 
 class Start(msgspec.Struct, array_like=True, tag=0):
     """``position``: that of the first change that is added in this segment. ``sent``: see
-    ``SentMark``."""
+    ``SentMark``. ``page_cache``: see ``JournalFiles``."""
 
     author: Author
     position: int
     sent: int
     time_ns: int
+    page_cache: str = ""
 
 
 class Made(msgspec.Struct, array_like=True, tag=1, gc=False):

@@ -31,6 +31,7 @@ from .entries import (
 )
 
 INCOMPLETE = "the journal lacks an earlier change, after a power loss or damage to the local disk"
+MAY_BE_OLD = "the machine has lost power, and its program may have synced newer data of the file"
 
 
 class _WrittenFile(NamedTuple):
@@ -210,25 +211,39 @@ def _joined(pieces: Pieces) -> Pieces:
     return [(start, bytes(data)) for start, data in joined.items()]
 
 
-def drop_stored_appends(records: Sequence[Record], progress: JournalProgress) -> None:
-    """Remove the appended data that the servers have got ahead of its change, so that it is not
-    appended twice, and expect the version that a tail has given to its file."""
+def drop_stored_data(
+    records: Sequence[Record], progress: JournalProgress, *, is_exact: bool
+) -> None:
+    """Allow for the data that the servers have got ahead of its change, through an earlier Commit
+    or a sync. It must not be appended twice, nor be replaced by older data.
+
+    ``is_exact``: the journal has lost no entry, and so has the last synced data of each range.
+    """
     ends = dict(progress.ends)
     kept = {inode: (size, data_version) for inode, size, data_version in progress.kept_tails}
+    synced: dict[int, int] = {}
     for record in records:
         before = record.before
         if record.request is not None or before is None:
             continue
         size, version = kept.pop(before.inode, (0, 0))
         if version > before.data_version:
-            ends[before.inode] = max(size, ends.get(before.inode, 0))
+            synced[before.inode] = size
             change = before.change + version - before.data_version
             record.before = replace(
                 before, size=size, change=change, data_version=version, content_version=version
             )
-        if record.is_append and (end := ends.get(before.inode, 0)):
-            record.detached = [
-                (max(at, end), data[max(0, end - at) :])
-                for at, data in record.pieces
-                if at + len(data) > end
-            ]
+        if record.is_append:
+            _drop_below(record, max(ends.get(before.inode, 0), synced.get(before.inode, 0)))
+        elif not is_exact:
+            _drop_below(record, synced.get(before.inode, 0))
+            if before.inode in progress.overwritten and record.pieces:
+                record.loss = record.loss or TideError(Code.DEVICE_ERROR, MAY_BE_OLD)
+
+
+def _drop_below(record: Record, end: int) -> None:
+    record.detached = [
+        (max(at, end), data[max(0, end - at) :])
+        for at, data in record.pieces
+        if at + len(data) > end
+    ]

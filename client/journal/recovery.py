@@ -29,7 +29,7 @@ from ..salvage.store import EntrySource
 from ..servers.interface import MetaServers
 from ..vfs.core import Core
 from .directory import JournalFiles
-from .reader import JournalContents, drop_stored_appends, load
+from .reader import JournalContents, drop_stored_data, load
 
 log = logging.getLogger(__name__)
 
@@ -134,7 +134,9 @@ class JournalRecovery:
                     core.salvage.add(record.for_salvage(TideError(Code.DEVICE_ERROR, UNKNOWN)))
             else:
                 entries.known.update(await _names(core.meta, contents, records) | entries.known)
-                drop_stored_appends(records, resumed.progress)
+                is_exact = bool(contents.start and contents.start.page_cache == files.page_cache)
+                is_exact &= not contents.is_damaged
+                drop_stored_data(records, resumed.progress, is_exact=is_exact)
                 await _check_locks(core.meta, contents, records, self._locked)
                 core.write_back_users.inherited = contents.seen, entries.known
                 core.write_back.resume_journal(resumed, records)
@@ -221,16 +223,19 @@ async def _check_locks(
             protected.setdefault(locked, {locked}).update(before.inode for before in files)
     new = {record.created_inode for record in records}
     expected = {at: known for at, (known, _) in contents.seen.items() if known.links} | expected
-    taken = set()
+    causes: dict[int, TideError] = {}
     for locked, inodes in sorted(protected.items()):
         is_free = locked not in expected or locked in inherited or await _try_lock(meta, locked)
         checked = (inodes & expected.keys()) - new
         now = await _attributes(meta, checked)
         if not is_free or any(_is_changed(expected[at], now.get(at)) for at in checked):
-            taken.add(locked)
+            causes[locked] = TideError(Code.FENCED, LOCK_TAKEN)
     for record in records:
-        if not (taken.isdisjoint(contents.locked.get(record.position, ())) or record.restricts):
-            record.loss = record.loss or TideError(Code.FENCED, LOCK_TAKEN)
+        locks = contents.locked.get(record.position, ())
+        if record.loss is not None:  # the later changes under its locks may rely on it
+            causes.update(dict.fromkeys(locks, record.loss))
+        elif not record.restricts:
+            record.loss = next((causes[locked] for locked in locks if locked in causes), None)
 
 
 def _is_changed(expected: Attributes, now: Attributes | None) -> bool:

@@ -124,7 +124,10 @@ class JournalWriter:
         try:
             last = 0 if self._file is None else self._file.last
             frames = FrameFile(file, FIRST_LINE, encode_entry, last=last)
-            frames.append(Start(self._author(), self._log.end, self._sent, self._clock.wall_ns()))
+            position, now_ns = self._log.end, self._clock.wall_ns()
+            frames.append(
+                Start(self._author(), position, self._sent, now_ns, self.files.page_cache)
+            )
         except TideError:
             file.close()
             self.files.remove_segment(self._number)

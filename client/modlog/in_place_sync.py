@@ -18,7 +18,8 @@ class InPlaceSyncs:
         """Files that were synced since the last batch was made."""
         self._known: set[int] = set()
         """Files that are certainly registered."""
-        self._sent: set[int] = set()
+        self.announced: set[int] = set()
+        """Those of the last batch."""
 
     def synced(self, inode: int) -> bool:
         """Record a sync. Return whether the file is registered, so that syncing its data
@@ -30,18 +31,18 @@ class InPlaceSyncs:
     def next_batch(self, *, more: bool) -> list[int]:
         """The files to register in the next batch. ``more``: the log has changes beyond that
         batch."""
-        self._sent = self._synced | self._known if more else self._synced
+        self.announced = self._synced | self._known if more else self._synced
         self._synced = set()
-        if len(self._sent) > OVERWRITTEN_MAX:
-            self._sent = self._sent & self._known
-        self._known &= self._sent
-        return sorted(self._sent)
+        if len(self.announced) > OVERWRITTEN_MAX:
+            self.announced = self.announced & self._known
+        self._known &= self.announced
+        return sorted(self.announced)
 
     def done(self) -> None:
         """Record that the servers have executed the batch."""
-        self._known = self._sent
+        self._known = self.announced
 
     def forget(self) -> None:
         """Drop all registrations, because there is a new session or log."""
         self._known = set()
-        self._sent = set()
+        self.announced = set()

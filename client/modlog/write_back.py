@@ -407,7 +407,15 @@ class WriteBack:
             and self._in_place.synced(inode)
             and self._log.is_overwritten(inode)
             and self._flusher.accepts()
+            # Or a replay would put the older data of the journal over the synced data.
+            and (inode not in self.streams or self._catch_up(inode))
         )
+
+    def may_sync_early(self, inode: int) -> bool:
+        """Whether a file's data may be synced ahead of its Commit. After a power loss, the journal
+        cannot tell whether it has the latest data of such a file."""
+        is_early = inode in self._in_place.announced or inode in self._tails.open
+        return is_early and self._journal is not None
 
     def extension(self, inode: int) -> tuple[int, Attributes] | None:
         """See ``WriteBackLog.extension``. None also if the log is not certain to be applied, or has
@@ -417,7 +425,9 @@ class WriteBack:
             return None
         if len(self._log.kept) > 1 and not self._tails.are_complete(self._log.kept, but=inode):
             return None
-        return None if self._log.parked else self._log.extension(inode)
+        if self._log.parked or (inode in self.streams and not self._catch_up(inode)):
+            return None
+        return self._log.extension(inode)
 
     @property
     def is_any(self) -> bool:

@@ -384,13 +384,20 @@ class PagedIo:
             return None
         # Deferred writes need no flush: another client sees them by recalling the write lease.
         if file.has_deferred:
-            is_stream = opened.writable and file.inode in self._write_back.streams
-            if is_stream and not self._metadata.is_unlinked(file.inode):
-                return self._write_back.secure(file.inode)
-            return None
+            return self._close_deferred(file) if opened.writable else None
         if self._metadata.is_unlinked(file.inode):
             return None  # it cannot be opened again
         return self._flush(opened, sync=False)
+
+    def _close_deferred(self, file: File) -> MaybeAwaitable[None]:
+        """Make deferred data survive this process, and a power loss after sync(2)."""
+        write_back = self._write_back
+        is_unsynced = file.writes.changes.dirty.bytes or file.writes.unsynced.ranges.bytes
+        needs_commit = is_unsynced and write_back.may_sync_early(file.inode)
+        is_journaled = not (needs_commit or file.inode in write_back.streams)
+        if is_journaled or self._metadata.is_unlinked(file.inode):
+            return None
+        return write_back.flush() if needs_commit else write_back.secure(file.inode)
 
     def sync(self, opened: OpenFile, *, data_only: bool) -> MaybeAwaitable[None]:
         file = opened.file

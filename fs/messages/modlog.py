@@ -219,12 +219,14 @@ class JournalProgress(Message):
     ``position``: the number of changes that have left the write-back log. ``ends``: (inode, size)
     of the files whose Commits have included the data of later appends. ``kept_tails``: (inode,
     size, data version) of the files that have got synced appends from their tails (`tails.py`).
+    ``overwritten``: see ``Reintegrate``; as of the end of the mount.
     """
 
     journal: int
     position: int
     ends: list[tuple[int, int]]
     kept_tails: list[tuple[int, int, int]]
+    overwritten: list[int]
 
 
 class JournalResumed(Message):

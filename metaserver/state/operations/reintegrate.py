@@ -71,7 +71,7 @@ def begin_log(tables: Tables, request: BeginLog, session: int) -> Perform:
                 earlier.progress = None
                 tables.write_back_logs.put(earlier)
         if request.journal:
-            log.progress = JournalProgress(request.journal, request.position, [], [])
+            log.progress = JournalProgress(request.journal, request.position, [], [], [])
         tables.write_back_logs.put(log)
         return LogBegun(log.number, log.next_inode, count)
 
@@ -91,6 +91,10 @@ def resume_journal(tables: Tables, request: ResumeJournal, session: int) -> Perf
 
     def perform(context: Context) -> Message:
         assert log.progress is not None
+        # The batches of the replay have no such files, and the replay may be repeated.
+        log.progress = replace(
+            log.progress, overwritten=log.overwritten or log.progress.overwritten
+        )
         log.session = session
         log.used_ns = context.cluster_ns
         log.batch += 1

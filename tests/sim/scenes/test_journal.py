@@ -364,3 +364,47 @@ def test_a_delayed_batch_of_a_killed_mount_is_not_applied_beside_its_journal(sto
         assert (await contents(other, A))[10:] == b"line\n"
 
     play(scene)
+
+
+@pytest.mark.parametrize("loses_power", [False, True])
+@pytest.mark.parametrize("grows", [False, True], ids=["in place", "under a tail"])
+def test_the_journal_puts_no_older_data_over_synced_data(grows, loses_power):
+    async def scene(stage):
+        user = await buffering(stage, size=MIB)
+        file = await user.open(A, os.O_WRONLY)
+        at = 0
+        for number in range(10):
+            at = MIB + 3 * number if grows else 0
+            await file.write(at, b"xxx")
+            await file.fdatasync()
+        at += 3 * grows
+        await file.write(at, b"old")
+        await sync_disk(disk_of(stage))
+        synced = deepcopy(disk_of(stage))
+        for _ in range(3):  # the file becomes a stream
+            await file.write(at + 3, bytes(100 * KIB))
+        await file.write(at, b"new")
+        await file.fdatasync()
+        await kill(stage, user)
+        if loses_power:
+            stage._left["c0"] = synced
+        user = await remount(stage, power_loss="seed" * loses_power)
+        assert (await contents(user, A))[at:][:3] == b"new"
+
+    play(scene)
+
+
+def test_the_last_overwrite_of_a_closed_database_survives_a_power_loss_after_a_sync():
+    async def scene(stage):
+        user = await buffering(stage, size=MIB)
+        file = await user.open(A, os.O_WRONLY)
+        for _ in range(10):
+            await file.write(0, b"old")
+            await file.fdatasync()
+        await file.write(0, b"new")
+        await file.close()
+        await sync_disk(disk_of(stage))
+        stage.kill("c0")
+        assert (await contents(await remount(stage, power_loss="seed"), A))[:3] == b"new"
+
+    play(scene)
