@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import logging
 import os
-from collections.abc import AsyncIterator, Callable, Container, Sequence
+from collections.abc import AsyncIterator, Callable, Sequence
 from contextlib import asynccontextmanager, suppress
 from functools import partial
 from typing import TYPE_CHECKING, NamedTuple
@@ -26,7 +26,8 @@ from ..fs.messages.hello import ANY_CLUSTER
 from ..fs.ports import Ports
 from ..fs.ports.disk import Disk, NoDescriptorError
 from .feed.closes import FeedLink
-from .journal.directory import JournalFiles, left_journals
+from .journal.client_journals import ClientJournals
+from .journal.directory import JournalFiles
 from .journal.entries import Author
 from .journal.writer import JournalWriter
 from .modes import Mode, mode_named
@@ -42,7 +43,7 @@ from .servers.known_history import KnownHistory
 from .servers.leader_link import SessionOwner
 from .servers.metaserver import MetaClient
 from .servers.open_gate import OpenGate
-from .takeover_record import OfflineRecord, UnsentRecord
+from .takeover_record import OfflineRecord
 from .vfs import clone_relay
 from .vfs.core import Core, Environment
 from .vfs.emulation import NoEmulation
@@ -52,9 +53,8 @@ from .vfs.vfs import Vfs
 if TYPE_CHECKING:
     from . import persistent
     from .coda.disconnected import connectivity, phases
-    from .journal import recovery
+    from .journal.recovery import OfflineFacts
 else:
-    recovery = on_demand(".journal.recovery", __package__)
     persistent = on_demand(".persistent", __package__)
     connectivity = on_demand(".coda.disconnected.connectivity", __package__)
     phases = on_demand(".coda.disconnected.phases", __package__)
@@ -405,7 +405,7 @@ def assemble(
     journals = None
     if (disk := foundation.journals if local is None else ports.disk) is not None:
         offline = None if servers is None else persistent.BufferedPositions(servers)
-        journals = ClientJournals(ports, identity, options, foundation, disk, offline)
+        journals = _journals(ports, identity, options, foundation, disk, offline)
     environment = Environment(
         servers or meta,
         chunks,
@@ -563,85 +563,42 @@ class ReintegrationSessions:
             await client.close()
 
 
-class ClientJournals:
-    """The journal of a client, and those that earlier clients of its cluster have left."""
+def _journals(
+    ports: Ports,
+    identity: Identity,
+    options: MountOptions,
+    foundation: Foundation,
+    disk: Disk,
+    offline: OfflineFacts | None,
+) -> ClientJournals:
+    """Give a client a new journal, and the means to send those of earlier clients."""
+    meta = foundation.meta
+    cluster = foundation.cluster
+    store = foundation.salvage
 
-    def __init__(
-        self,
-        ports: Ports,
-        identity: Identity,
-        options: MountOptions,
-        foundation: Foundation,
-        disk: Disk,
-        offline: recovery.OfflineFacts | None,
-    ) -> None:
-        meta = foundation.meta
+    def author() -> Author:
         point = os.fsencode(identity.mount_point)
-
-        def author() -> Author:
-            mode = options.mode.name
-            return Author(foundation.cluster, meta.history or 0, mode, point, meta.gate.root)
-
-        files = JournalFiles(disk, foundation.cluster, 1 + ports.randomness.below(2**63 - 1))
-        self.own = JournalWriter(files, author, ports.clock)
-        self.inherited: UnsentRecord | None = None
-        """The work of a predecessor, until its journals are replayed."""
-        self.recoveries: list[recovery.JournalRecovery] = []
-        self.listing_failure = ""
-        self._foundation = foundation
-        self._offline = offline
-        self._new = partial(
-            open_client,
-            ports,
-            identity._replace(cluster=foundation.cluster, client=meta.client),
-            options._replace(mode=mode_named(REPLAY_MODE), write_back=False, timeout_ms=None),
-            foundation.tasks,
-            salvage=foundation.salvage,
-        )
-
-    @property
-    def failed(self) -> set[int]:
-        """The ids of the journals that this client has left for another mount."""
-        return {journal for sending in self.recoveries for journal in sending.failures}
-
-    def pass_on(self, *, is_sent: bool) -> None:
-        """Unlock all journals for a successor. The exit would do that only after each thread has
-        ended, and a notification can wait in the kernel for a call that waits for the replay.
-        ``is_sent``: the log is empty."""
-        if is_sent:
-            self.own.discard()
-        for sending in self.recoveries:
-            for files in sending.pending:
-                files.unlock()
-        self.own.files.unlock()
-
-    def send_left(self, locked: Container[int] = ()) -> trio.Event | None:
-        """Begin to send the journals that no process uses. Returns what is set once they are sent;
-        None if there are none. ``locked``: see ``JournalRecovery``."""
-        files = self.own.files
-        try:
-            left = left_journals(files.disk, files.cluster, but={files.id, *self.failed})
-        except TideError as error:
-            log.warning("the journals of earlier mounts cannot be listed: %s", error)
-            self.listing_failure = str(error)
-            return None
-        self.listing_failure = ""
-        if not left:
-            return None
-        sending = recovery.JournalRecovery(left, self._open, self._offline, locked)
-        self.recoveries.append(sending)
-        self._foundation.tasks.start_soon(sending.run)
-        return sending.done
+        return Author(cluster, meta.history or 0, options.mode.name, point, meta.gate.root)
 
     @asynccontextmanager
-    async def _open(self, entries: EntrySource) -> AsyncIterator[tuple[Core, int | None]]:
-        client = await self._new()
-        if self._foundation.salvage is not None:
-            self._foundation.salvage.serve(client.cluster, entries)
+    async def open_core(entries: EntrySource) -> AsyncIterator[tuple[Core, int | None]]:
+        client = await open_client(
+            ports,
+            identity._replace(cluster=cluster, client=meta.client),
+            options._replace(mode=mode_named(REPLAY_MODE), write_back=False, timeout_ms=None),
+            foundation.tasks,
+            salvage=store,
+        )
+        if store is not None:
+            store.serve(cluster, entries)
         try:
             yield client.vfs.core, client.meta.history
         finally:
             await client.stop()  # what is unsent is still in the journal
+
+    files = JournalFiles(disk, cluster, 1 + ports.randomness.below(2**63 - 1))
+    own = JournalWriter(files, author, ports.clock)
+    return ClientJournals(own, foundation.tasks, open_core, offline)
 
 
 async def _open_cache(

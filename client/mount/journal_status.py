@@ -2,7 +2,8 @@
 
 from collections.abc import Iterable, Iterator
 
-from ..client import Client, ClientJournals
+from ..client import Client
+from ..journal.client_journals import ClientJournals
 
 
 def journal_troubles(clients: Iterable[Client]) -> str:
