@@ -12,7 +12,7 @@ from contextlib import AbstractContextManager, ExitStack, contextmanager, nullco
 from ...fs.access.keyring import keyring_directory
 from ...fs.covered_directory import covers, descriptor_of, kept_reachable
 from ...fs.errors import Code, TideError
-from ..fuse.mountinfo import mounts
+from ..fuse.mountinfo import Mount, mounts
 from ..wholefile.cache_dir import default_directory, earlier_directory
 from .status_file import status_of
 
@@ -34,17 +34,28 @@ def before_mounting(
 @contextmanager
 def below_own_mounts() -> Iterator[None]:
     """During the block, reach the directories that the clients of this user keep open."""
-    own = []
-    with suppress(OSError):  # /proc is missing
-        own = [mount for mount in mounts() if mount.is_tidefs and mount.owner == os.geteuid()]
     with ExitStack() as stack:
-        for mount in own:
+        for mount in _own_mounts():
             with suppress(OSError, TideError):  # the client has just ended
                 status = status_of(mount)
                 if status and status.covered is not None and descriptor_of(mount.point) is None:
                     descriptor = os.open(f"/proc/{status.pid}/fd/{status.covered}", _FLAGS)
                     stack.enter_context(kept_reachable(mount.point, descriptor))
         yield
+
+
+def dead_cover() -> str | None:
+    """The point of a dead mount that hides the state directory, if there is one."""
+    dead = [mount.point for mount in _own_mounts() if status_of(mount) is None]
+    with suppress(RuntimeError):  # Path.home: the user has no home directory
+        return next((point for point in dead if covers(point, [default_directory()])), None)
+    return None
+
+
+def _own_mounts() -> list[Mount]:
+    with suppress(OSError):  # /proc is missing
+        return [mount for mount in mounts() if mount.is_tidefs and mount.owner == os.geteuid()]
+    return []
 
 
 def check_successor(directory: str | None, point: str) -> None:

@@ -203,6 +203,11 @@ def _describe(status: status_file.Status) -> str:
     what = status_file.waiting_for(status.unwritten_bytes, status.waits_for)
     if _is_idle(status):  # /proc may hide the processes of others
         what += ", or for the unmount of a copy in a container that this user cannot see"
+    elif status.is_stalled:
+        what += (
+            f". Start the servers, or run `kill {status.pid}` twice to leave the changes for the"
+            " next mount"
+        )
     return f"process {status.pid} is waiting for {what}"
 
 

@@ -96,7 +96,8 @@ class RecordedChange(NamedTuple):
         if self.outcome is Outcome.COPIED and ".git/refs/heads/" in self.path:
             remedy = REMEDY_FOR_BRANCH
         if self.saved.top and self.batch.point:
-            remedy += f" (`find -inum {self.saved.top}` in the mount finds inode-{self.saved.top})"
+            remedy += f" (`find -inum {self.saved.top}` in the mount finds inode-{self.saved.top},"
+            remedy += " unless it is deleted: then look in the trash)"
         return remedy
 
 

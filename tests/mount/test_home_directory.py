@@ -2,9 +2,11 @@
 
 import os
 import shutil
+import signal
 
 import pytest
 from tidefs.client.wholefile.cache_dir import default_directory, earlier_directory
+from tidefs.tests.waiting import wait_until
 
 pytestmark = pytest.mark.mount
 
@@ -44,3 +46,16 @@ def test_offline_work_on_the_home_directory_outlives_its_cache_directory(embedde
     finally:
         embedded.call("umount", home, check=False)
     assert (embedded.mount("other") / "thesis").read_text() == "a week of work"
+
+
+@pytest.mark.ci
+def test_salvage_says_that_a_dead_mount_hides_unsent_work(embedded, home):
+    embedded.call("mount", embedded.directory, home)
+    try:
+        os.kill(embedded.client_pid(home), signal.SIGKILL)
+        wait_until(lambda: not os.path.isdir(home))
+        for arguments in ((), (home,)):
+            assert "tidefs umount" in embedded.call("salvage", *arguments, check=False).stderr
+    finally:
+        embedded.call("umount", home, check=False)
+    assert embedded.call("salvage").stdout

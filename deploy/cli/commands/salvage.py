@@ -2,6 +2,7 @@
 
 import itertools
 import os
+import shlex
 from collections.abc import Callable
 from pathlib import Path
 
@@ -12,6 +13,7 @@ from ....client.fuse import mountinfo
 from ....client.mount import left_journals
 from ....client.mount.cache_migration import migrate_all
 from ....client.mount.caches import Cache, describe_changes, sources_in, survey
+from ....client.mount.covering import dead_cover
 from ....client.mount.probe import check_answers
 from ....client.mount.status_file import status_of
 from ....client.salvage.changes import Outcome
@@ -67,6 +69,12 @@ def salvage(
     """
     if discard and (cache is None or destination is not None):
         raise Failure(Exit.USAGE, "--discard needs CACHE and no DESTINATION: export first")
+    if (point := dead_cover()) is not None and (cache is None or os.path.abspath(cache) == point):
+        raise Failure(
+            Exit.FAILURE,
+            f"the dead mount on {point} hides the directory that has unsent work: run `tidefs"
+            f" umount {shlex.quote(point)}`, and repeat the command",
+        )
     if cache is None:  # otherwise it may name the place from which the cache would move
         migrate_all()
     found = survey(None if cache is None else _directories(cache), reads_mounted=True)
