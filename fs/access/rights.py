@@ -94,6 +94,7 @@ LIMITED_CLIENT_REQUESTS = frozenset(
         meta.NoteReadings,
         meta.Publish,
         modlog.BeginLog,
+        modlog.ResumeJournal,
         modlog.Reintegrate,
         meta.KeepUpload,
         meta.DiscardUpload,
