@@ -105,8 +105,8 @@ class History:
     def begin(self, record: SnapshotRecord) -> None:
         """Add a snapshot, for which later changes preserve the earlier versions."""
         self.list.add(record)
-        self.barriers.forget(record)
         self._snapshots_changed()
+        self.barriers.add(record)
 
     def end(self, record: SnapshotRecord) -> None:
         """Remove a snapshot; ``sweep`` deletes its versions."""

@@ -42,8 +42,13 @@ class SnapshotBarriers:
         self._of_epoch: dict[int, tuple[_Barrier, ...]] = {}
         self._of_directory: dict[int, set[_Barrier]] = {}
 
+    def add(self, record: SnapshotRecord) -> None:
+        """Examine a new snapshot, so that no later request has to examine many."""
+        self._of_epoch[record.epoch] = tuple(self._above(record))
+        self._of_directory.pop(record.directory, None)
+
     def forget(self, record: SnapshotRecord) -> None:
-        """Update the caches for a snapshot that was added or removed."""
+        """Update the caches for a snapshot that was removed."""
         self._of_epoch.pop(record.epoch, None)
         self._of_directory.pop(record.directory, None)
 
