@@ -32,7 +32,9 @@ class Allocation:
     async def check_fits(self, length: int, stored_bytes: int) -> None:
         """Raise NO_SPACE or OVER_QUOTA before a hopeless call takes all the space that is left."""
         space = await self._backend.meta.call(GetSpace(self._file.inode))
-        if length - stored_bytes > space.free_bytes and not space.grows_soon:
+        # Chunkservers that are restarting count as full. The first write tells the difference.
+        is_known = space.by_quota or space.free_bytes > 0
+        if is_known and length - stored_bytes > space.free_bytes and not space.grows_soon:
             raise TideError(
                 Code.OVER_QUOTA if space.by_quota else Code.NO_SPACE,
                 f"{length} bytes for inode {self._file.inode}: {space.free_bytes} are free",
