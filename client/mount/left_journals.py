@@ -4,26 +4,35 @@ Commands name a journal by its path without the last suffix. Reading takes no lo
 that starts meanwhile would skip the journal.
 """
 
+from __future__ import annotations
+
 import os
 from collections.abc import Iterable
 from contextlib import suppress
 from pathlib import Path
-from typing import NamedTuple
+from typing import TYPE_CHECKING, NamedTuple
 
 import trio
 
 from ...fs.codec import checksum
 from ...fs.covered_directory import reachable, shown
 from ...fs.errors import Code, TideError
+from ...fs.imports import on_demand
 from ...fs.ports.clock import RealClock
 from ...fs.ports.disk_real import RealDisk
-from ..cache.dentries import path_in
 from ..journal.directory import JOURNALS, JournalFiles, all_journals
-from ..journal.reader import JournalContents, read_journal
-from ..modlog.log import Record
 from ..salvage.changes import Outcome
 from ..salvage.file_format import Batch, Piece, SavedChange
 from ..wholefile.cache_dir import all_parents, directories_in, is_own
+
+if TYPE_CHECKING:
+    from ..cache import dentries
+    from ..journal import reader
+    from ..journal.reader import JournalContents
+    from ..modlog.log import Record
+else:
+    dentries = on_demand("..cache.dentries", __package__)
+    reader = on_demand("..journal.reader", __package__)
 
 CAUSE = "its mount has ended, and the servers may already have it"
 
@@ -78,7 +87,7 @@ def read_left(path: Path) -> JournalBatch | None:
         segments = [Path(reachable(f"{path}.{at}")).read_bytes() for at in files.segments()]
     except FileNotFoundError:  # a mount has just sent it
         return None
-    contents = read_journal(segments)
+    contents = reader.read_journal(segments)
     records = contents.unsent()
     if not (records or contents.is_damaged):
         return None
@@ -100,7 +109,9 @@ def _saved(contents: JournalContents, records: Iterable[Record]) -> tuple[list[S
         for offset, piece in lost.pieces:
             pieces.append(Piece(offset, len(piece), len(data), checksum(piece)))
             data += piece
-        top, names = path_in(places, lost.inode if lost.entry is None else lost.entry[0], root)
+        top, names = dentries.path_in(
+            places, lost.inode if lost.entry is None else lost.entry[0], root
+        )
         if lost.entry is not None:
             names = [*names, lost.entry[1]]
         cause = ". ".join(filter(None, (CAUSE, lost.arguments))).encode(errors="backslashreplace")

@@ -131,6 +131,7 @@ class Cache:
     def __init__(self, servers, pairs):
         self.servers, self.clock = servers, Clock(servers.clock.now_ns + 10**9)
         self.containers = self.mount_session = self
+        self.arrivals = SimpleNamespace(refused=lambda numbers, detail: None)
         self.quarantine, self.quarantined = SimpleNamespace(add=self._quarantine), []
         self.ancestors = None
         self.plans, self.before_send = 0, lambda: None

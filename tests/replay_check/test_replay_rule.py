@@ -114,6 +114,16 @@ def returns(value):
 
 
 WITHOUT_GATE_FOR_DATA = PrivacyGate, "data", lambda _: lambda *_, **__: None
+
+
+def forgets_appends(add):
+    def forgetting(log, record):
+        record.is_append = False
+        add(log, record)
+
+    return forgetting
+
+
 DEFECTS = {
     "one lost lock drops unrelated changes": (
         [(Rule, "dropped", loses_the_rest)],
@@ -121,7 +131,7 @@ DEFECTS = {
         "an unrelated call suffers",
     ),
     "an append is a write at an offset": (
-        [(WriteBackLog, "note_append", returns(None))],
+        [(WriteBackLog, "add", forgets_appends)],
         case_of("append a", "append a"),
         "no merge of appends",
     ),

@@ -58,7 +58,7 @@ class LitmusSelection(NamedTuple):
         for mode in filter(self.options_in, self.modes):
             subject = "Sessions use" if mode in SEMANTICS else f"Mode {mode} uses"
             options = ",".join(self.options_in(mode))
-            notes.append(f"{subject} -o {options}, to behave as in the textbook.")
+            notes.append(f"{subject} -o {options}, as in the textbook.")
         if self.without_fuse:
             notes.append(f"Real clients and servers ran without FUSE: {self.without_fuse}.")
         return notes

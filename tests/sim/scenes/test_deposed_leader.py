@@ -8,10 +8,12 @@ from tidefs.metaserver.sessions.arbiter import Arbiter, GracePeriod
 from tidefs.metaserver.sessions.leases import Leases
 from tidefs.tests.sim.harness.stage import play
 
+from .outage_scenes import stay_alone
+
 
 def test_only_one_of_two_mounts_creates_a_name():
     async def scene(stage):
-        first, second = await stage.mount("c0", "nfs"), await stage.mount("c1")
+        first, second = await stage.mount("c0", "nfs"), stay_alone(await stage.mount("c1"))
         await first.mkdir((b"d",), 0o755)
         for number in range(20):  # a busy mount requests the write lease again after a recall
             await second.mkdir((b"d", b"%d" % number), 0o755)

@@ -117,4 +117,4 @@ def test_synced_data_is_quarantined_unless_the_servers_have_the_same(theirs, cap
         assert await content(await stage.mount("c0", "afs", keeps_disk=True)) == theirs
         assert ("aside/" in caplog.text) == (theirs != b"mine")
 
-    play(scene)
+    play(scene, syncs_locally=True)

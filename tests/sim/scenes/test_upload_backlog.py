@@ -13,6 +13,7 @@ from ..harness import stage as stages
 from ..harness.slow_link import SlowLink
 from ..harness.stage import play
 from .distant import NOISE
+from .outage_scenes import stay_alone
 
 BYTES_PER_S = 250_000
 ROUND_TRIP_S = 0.05
@@ -67,6 +68,7 @@ def test_other_work_waits_for_seconds(upload, other_work):
         network = stage.cluster.network
         network.slow_links["laptop"] = SlowLink(network, "laptop", BYTES_PER_S, ROUND_TRIP_S)
         laptop, office = await stage.mount("laptop", mode), await stage.mount("office")
+        stay_alone(laptop)  # otherwise each creation is a further wait behind the upload
         for name in b"upload", b"notes":
             await laptop.mkdir((name,), 0o755)
         work = partial(other_work, laptop if other_work is save else office)
