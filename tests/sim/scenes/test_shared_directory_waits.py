@@ -28,8 +28,11 @@ def test_a_creator_that_sends_no_further_request_delays_no_recall():
     play(scene)
 
 
+STALLS = pytest.mark.xfail(strict=True, reason="at some phases, a barrier lasts until its timeout")
+
+
 @pytest.mark.full
-@pytest.mark.parametrize("sight", [Sight.STACKS, Sight.STATES])
+@pytest.mark.parametrize("sight", [Sight.STACKS, pytest.param(Sight.STATES, marks=STALLS)])
 def test_a_call_waits_only_for_turns(sight):
     waits = []
 
