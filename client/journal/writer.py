@@ -13,6 +13,7 @@ from collections import deque
 from collections.abc import Callable, Iterable, Mapping
 from contextlib import suppress
 from itertools import chain
+from typing import TYPE_CHECKING
 
 from ...fs.attributes import Attributes
 from ...fs.codec import Buffer
@@ -22,7 +23,6 @@ from ...fs.ports.clock import Clock
 from ..cache.intervals import IntervalSet
 from ..frames import FrameFile
 from ..modlog.log import Record, WriteBackLog
-from ..modlog.views import LastSeen
 from ..servers.interface import LockOwner
 from .directory import JournalFiles
 from .entries import (
@@ -35,6 +35,9 @@ from .entries import (
     Surroundings,
     encode_entry,
 )
+
+if TYPE_CHECKING:
+    from ..modlog.views import LastSeen
 
 log = logging.getLogger(__name__)
 

@@ -1,11 +1,15 @@
 """What write-back needs of the journal, in which its changes outlive the process."""
 
+from __future__ import annotations
+
 from collections.abc import Collection
-from typing import Protocol
+from typing import TYPE_CHECKING, Protocol
 
 from ...fs.codec import Buffer
 from .log import Record, WriteBackLog
-from .views import LastSeen
+
+if TYPE_CHECKING:
+    from .views import LastSeen
 
 
 class Journaling(Protocol):
