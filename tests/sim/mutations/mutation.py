@@ -7,6 +7,8 @@ from types import ModuleType
 from typing import Any, NamedTuple
 from unittest import mock
 
+from tidefs.client.servers.known_rivals import KnownRivals
+
 from ..harness import cluster
 from ..harness.cluster import Lies
 from ..harness.options import KIB, Timeout
@@ -85,3 +87,11 @@ def nothing_soon(_before: Any) -> Any:
         """Do nothing."""
 
     return do_nothing
+
+
+def _stays_alone(rivals: KnownRivals, _rivalry: object) -> None:
+    rivals.exist = False
+
+
+WITHOUT_RIVALS = patching(KnownRivals, "learn", lambda _: _stays_alone)
+"""A ``set_up`` in which every mount buffers the calls that can take a lock file."""

@@ -18,7 +18,7 @@ from ..harness import links
 from ..harness.checkers import progress
 from .disconnection import ALONE
 from .fault_scripts import outage_until_healed, scripted
-from .mutation import Mutation, Patched, all_of, constants, nothing_soon, patching
+from .mutation import WITHOUT_RIVALS, Mutation, Patched, all_of, constants, nothing_soon, patching
 
 
 def _within_a_second(connect: Any) -> Any:
@@ -72,7 +72,9 @@ BROKEN_PROGRESS: dict[str, Mutation] = {
     ),
     "never-parks": Mutation(patched=constants(deferred, PARKED_AFTER_MS=HOUR_MS), options=STUCK),
     "never-passes-a-rename": Mutation(
-        patched=constants(deferred, PARKED_NAMED_AFTER_MS=HOUR_MS), options=STUCK
+        patched=constants(deferred, PARKED_NAMED_AFTER_MS=HOUR_MS),
+        options=STUCK,
+        set_up=WITHOUT_RIVALS,
     ),
     "reports-no-stuck-file": Mutation(
         patched=patching(Returns, "_stuck_among", nothing_soon), options=STUCK

@@ -25,7 +25,7 @@ from ..harness import client_host, nemesis_outages
 from ..workloads import mail, movers
 from .fault_scripts import expiring_before_the_sync
 from .locks import APPENDING, TWO
-from .mutation import Mutation, Patched, all_of, constants, nothing, patching
+from .mutation import WITHOUT_RIVALS, Mutation, Patched, all_of, constants, nothing, patching
 
 
 def _discards_idle_logs(end: Any) -> Any:
@@ -192,6 +192,7 @@ BROKEN_SILENCE: dict[str, Mutation] = {
         patched=patching(Directories, "fsyncdir", _syncs_what_it_can),
         options={**MAIL, "mode": "strict", "mailers": 2, "think_max_s": 5.0, "steps": 7},
         set_up=all_of(
+            WITHOUT_RIVALS,
             constants(mail, DOINGS=("take_numbers",)),
             patching(mail.Mailer, "_wait", expiring_before_the_sync),
         ),
