@@ -37,7 +37,7 @@ CAUGHT_BY = {
     "applies-the-first-patch-only": (11, r"byte \d+ is"),
     "serves-suspect-replicas": (1, "which may have lost writes"),
     "trusts-the-end-of-the-journal": (2, r"byte \d+ is"),
-    "verifies-no-unsynced-block": (3, r"byte \d+ is"),
+    "verifies-no-unsynced-block": (40, r"byte \d+ is"),
     "reports-no-damage": (6, "nothing new of|do not come to an end"),
     "needs-its-hints": (1, "reading boot"),
     "client-closes-early": (1, r"the size is \d+, allowed is"),
