@@ -507,6 +507,7 @@ def mount_parts(
         holds_ended=partial(persistent.holds_ended, core.files),
         blocked_changes=lambda: sender.pauses.blocked,
         lack_of_space=sender.pauses.causes.lack_of_space,
+        is_in_paused_volume=sender.pauses.causes.is_in_paused_volume,
         written=lambda: {file.inode for file in core.files.all_open() if file.writers},
         forget_names=core.metadata.forget_names,
         claim_rule=core.metadata.claim_rule,

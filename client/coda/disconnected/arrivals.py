@@ -80,12 +80,15 @@ class Arrivals:
         return self._connectivity.order is Order.NONE and not is_disconnected
 
     def _is_unsent(self, waiter: _Waiter) -> bool:
-        """Raises the refusal for lack of space, because only a user can end that wait."""
+        """Raises the refusal for lack of space, because only a user can end that wait. A change
+        that is only held back by another volume stays on the local disk, as when disconnected."""
         if not self._log.touches(waiter.inode):
             return False
         mount = self._mount()
         blocked = [number for number in mount.blocked_changes() if self._concerns(number, waiter)]
         if blocked and (error := mount.lack_of_space(min(blocked))):
+            if not mount.is_in_paused_volume(min(blocked)):
+                return False
             raise TideError(error.code, "the change waits for space in the offline log")
         return bool(blocked) or not self._connection.has_sent(waiter.barrier)
 

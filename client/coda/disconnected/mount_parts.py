@@ -50,6 +50,7 @@ class MountParts(NamedTuple):
     """See ``ConnectionOwner.blocked_changes``."""
     lack_of_space: Callable[[int], TideError | None]
     """See ``Causes.lack_of_space``."""
+    is_in_paused_volume: Callable[[int], bool]
     written: Callable[[], Collection[int]]
     """The files that are open for writing."""
     forget_names: Callable[[int], None]

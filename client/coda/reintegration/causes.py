@@ -86,6 +86,10 @@ class Causes:
             return None
         return self._paused[closed[0]].error
 
+    def is_in_paused_volume(self, change: int) -> bool:
+        state = LocalState(self._local)
+        return volume_of(state, state.item(change)) in self._paused
+
     @property
     def moving(self) -> str:
         """Which volumes are frozen; empty if none is."""

@@ -89,6 +89,8 @@ def test_only_a_file_that_waits_for_space_fails():
         await site.fill()
         await (await written(site.laptop, "d/n", b"1")).fsync()
         assert await get(site.office, "d/n") == b"1"
+        await site.laptop.unlink(names("d/n"))  # it waits for the full volume
+        await site.laptop.sync_directory(names("d"))
         file = await site.laptop.open(names("small/large"))
         await refused(Code.OVER_QUOTA, file.fsync())
         await site.make_space()
