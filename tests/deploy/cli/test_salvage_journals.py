@@ -7,7 +7,7 @@ from pathlib import Path
 import pytest
 from tidefs.client.frames import FrameFile
 from tidefs.client.journal.directory import JOURNALS, JournalFiles, left_journals
-from tidefs.client.journal.entries import FIRST_LINE, Author, Made, Sent, Start, encode_entry
+from tidefs.client.journal.entries import FIRST_LINE, Author, Made, SentMark, Start, encode_entry
 from tidefs.client.mount.caches import sources_in, survey
 from tidefs.client.mount.left_journals import discard
 from tidefs.client.wholefile.cache_dir import default_directory
@@ -79,7 +79,7 @@ def test_a_journal_in_use_is_left_alone():
 
 
 def test_a_journal_without_unsent_changes_is_not_shown():
-    journal(Sent(2)).unlock()
+    journal(SentMark(2)).unlock()
     assert not notices(caches())
 
 
