@@ -109,7 +109,8 @@ class Traveller(Sharer):
             raise ViolationError(f"{wrong}; there are {files}, {[*listed]}, and {conflicts}")
 
     def client_died(self) -> None:
-        self._lose_memory()
+        if self._machine_name:  # otherwise it has not begun
+            self._lose_memory()
         super().client_died()
 
     def detach(self) -> None:
