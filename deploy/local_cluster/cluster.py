@@ -181,9 +181,49 @@ class Cluster:
         """Write ``cluster.toml`` with a new list of members."""
         file = self.file.with_members(members)
         if not file.of(METASERVER):
-            file = msgspec.structs.replace(file, elsewhere=self.remote_addresses())
+            # A file with chunkservers is valid only if it names a metaserver.
+            elsewhere = self.remote_addresses() or self.metaserver_addresses()
+            file = msgspec.structs.replace(file, elsewhere=elsewhere)
         write(self.directory, file)
         self.file = file
+
+    def remove(self, servers: Collection[int]) -> dict[str, Path | None]:
+        """Remove stopped servers from ``cluster.toml``, and set their directories aside. Returns
+        the new paths by name."""
+        leaving = [member for member in self.file.members if member.server in servers]
+        left = self.file.with_members([one for one in self.file.members if one not in leaving])
+        if any(member.role == CHUNKSERVER for member in leaving):
+            replicas = max(1, min(left.replicas, len(left.of(CHUNKSERVER))))
+            self.file = msgspec.structs.replace(self.file, replicas=replicas)
+        self.save(left.members)
+        return {one.name: data_directories.retire(self.directory, one.name) for one in leaving}
+
+    def retired(self) -> list[Member]:
+        """The members that the leader has dismissed, and that ``cluster.toml`` still names."""
+        return [
+            member
+            for member in self.file.members
+            if data_directories.is_retired(self.member_directory(member))
+        ]
+
+    def remove_retired(self, echo: Echo) -> None:
+        """Remove the members that the leader has dismissed. The directory must be locked."""
+        if retired := self.retired():
+            self.stop(echo, kill=True, only=[member.name for member in retired])
+            for name, path in self.remove([member.server for member in retired]).items():
+                echo(f"{name} was retired; its files are in {path or self.directory_of(name)}")
+
+    def check_not_retired(self) -> None:
+        """Failure(FOREIGN) if the directory has no server left."""
+        if not self.file.members:
+            raise Failure(Exit.FOREIGN, self.retired_message())
+
+    def retired_message(self) -> str:
+        """Return the state and the remedy for a directory whose last server was retired."""
+        return (
+            f"this machine was retired from its cluster, and {self.directory} has no server left:"
+            " you can delete that directory"
+        )
 
     def set_address(self, address: str, members: Sequence[Member]) -> None:
         """Write ``cluster.toml`` with the address and the ports for the next start."""
@@ -292,6 +332,7 @@ class Cluster:
 
         If a metaserver fails to start and the others form a majority, the failure is returned in
         the result, as is that of a chunkserver without its disk. Any other failure is raised.
+        Retired members are removed instead, and Failure is raised if no member is left.
         A user other than the owner starts nothing, and can only use the servers that run.
         """
         self.check_release()
@@ -299,6 +340,8 @@ class Cluster:
             return Started([], {})
         check_owner(self.directory)
         data_directories.rename_new(self.directory, self.file.members)
+        self.remove_retired(echo)
+        self.check_not_retired()
         running = self.running()
         missing = [
             member
@@ -318,7 +361,11 @@ class Cluster:
             if warning := metrics_ports.unusable_warning(name, endpoints[name]):
                 echo(warning)
         failures |= wait_ready(self.launch(missing), echo)
-        names = [member.name for member in missing if member.name not in failures]
+        self.remove_retired(echo)  # a server that was down learns of it only now
+        self.check_not_retired()
+        left = {member.name for member in self.file.members}
+        failures = {name: failure for name, failure in failures.items() if name in left}
+        names = [member.name for member in missing if member.name in left - failures.keys()]
         self._check_majority(failures, [*running, *names])
         return Started(names, failures)
 

@@ -259,7 +259,7 @@ def _check(cluster: ClusterFile) -> None:
     for role, settings in ((METASERVER, cluster.metaserver), (CHUNKSERVER, cluster.chunkserver)):
         if wrong := GIVEN & set(settings):
             raise ValueError(f"{role} may not have {min(wrong)}: it follows from the members")
-    if cluster.elsewhere:
+    if cluster.elsewhere or not cluster.members:  # without members, the machine was retired
         return
     if not cluster.of(METASERVER):
         raise ValueError("there is no metaserver among the members")

@@ -35,6 +35,7 @@ from ...fs.ports.disk_real import RealDisk
 from ...fs.ports.randomness import RealRandomness
 from ...fs.ports.replace_file import replace_file
 from ...fs.process.identity import ADOPTED_BY, IDENTITY, LOST_FOUND
+from ...fs.process.retirement import RETIRED_MARK
 from ...fs.rpc.handshake import Identity
 from .cluster_directory import NEW_DIRECTORY, os_failures
 from .cluster_file import Member
@@ -235,6 +236,11 @@ def is_fenced(member_directory: Path) -> bool:
     """Whether a recovery has replaced the group of a member, which must not run again. A server
     checks its own mark when it starts."""
     return local_paths.exists(member_directory / DATA / fence_mark.PATH, if_unknown=False)
+
+
+def is_retired(member_directory: Path) -> bool:
+    """Whether the leader has dismissed a member, which must not run again."""
+    return local_paths.exists(member_directory / DATA / RETIRED_MARK, if_unknown=False)
 
 
 def _retired_path(directory: Path, name: str) -> Path:

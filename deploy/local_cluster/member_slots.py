@@ -92,10 +92,8 @@ def remove_members(
     """Stop servers that are no longer members; returns the new paths of their directories by
     name."""
     leaving = [member for member in cluster.file.of(METASERVER) if member.server in servers]
-    names = [member.name for member in leaving]
-    cluster.stop(echo, kill=True, only=names)
-    _rewrite(cluster, [member for member in cluster.file.members if member.server not in servers])
-    return {name: data_directories.retire(cluster.directory, name) for name in names}
+    cluster.stop(echo, kill=True, only=[member.name for member in leaving])
+    return cluster.remove([member.server for member in leaving])
 
 
 def _rewrite(cluster: Cluster, members: Sequence[Member]) -> None:
@@ -139,15 +137,3 @@ def add_chunkservers(
     write(cluster.directory, cluster.file)
     data_directories.rename_new(cluster.directory, new)
     return new
-
-
-def remove_chunkservers(cluster: Cluster, servers: Collection[int]) -> dict[str, Path | None]:
-    """Remove stopped chunkservers from ``cluster.toml``. Returns their renamed directories by
-    name."""
-    file = cluster.file
-    names = [member.name for member in file.members if member.server in servers]
-    left = file.with_members([member for member in file.members if member.server not in servers])
-    replicas = max(1, min(left.replicas, len(left.of(CHUNKSERVER))))
-    cluster.file = msgspec.structs.replace(left, replicas=replicas)
-    write(cluster.directory, cluster.file)
-    return {name: data_directories.retire(cluster.directory, name) for name in names}

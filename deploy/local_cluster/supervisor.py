@@ -6,6 +6,8 @@ supervisor, and a new supervisor can take over from a killed one:
 - While ``keep`` exists (between `tidefs up` and `tidefs down`): each member of ``cluster.toml``.
 - Otherwise: each member with a ``pid`` file, such as the servers that a mount has started.
 
+A member that the leader has retired is removed from the directory instead.
+
 A command holds the lock of the directory as long as it needs a server stopped, and the supervisor
 decides only under that lock. A deliberate stop removes the ``pid`` file; a crash leaves it.
 
@@ -245,7 +247,11 @@ class Supervisor:
             if member.name in running:
                 self._note_running(member, running[member.name])
         missing = [member for member in members if member.name not in running]
-        return any(self._server(member).pid or self._is_due(member) for member in missing)
+        retired = self.cluster.retired()
+        return any(
+            self._server(member).pid or self._is_due(member) or member in retired
+            for member in missing
+        )
 
     def _note_running(self, member: Member, pid: int) -> None:
         server = self._server(member)
@@ -269,7 +275,7 @@ class Supervisor:
     # --- missing servers ---------------------------------------------------------------------
 
     def _should_run(self, member: Member) -> bool:
-        if self._is_fenced(member):
+        if self._is_fenced(member) or member in self.cluster.retired():
             return False
         return not self._is_paused or has_pid_file(self.cluster.member_directory(member))
 
@@ -281,6 +287,7 @@ class Supervisor:
         because a command may have changed it since the last check."""
         with self._tolerating("the configuration cannot be read"):
             self.cluster = open_cluster(self._directory)
+        self.cluster.remove_retired(self._echo)
         self._observe()
         running = self.cluster.running()
         for member in self.cluster.file.members:

@@ -80,7 +80,7 @@ def test_a_new_chunkserver_uses_the_disk_of_its_name(mount, tmp_path):
     point = mount(tmp_path / "chunk-2/data")
     for _ in range(2):
         (new,) = member_slots.add_chunkservers(cluster, 1, [])
-        member_slots.remove_chunkservers(cluster, [new.server])
+        cluster.remove([new.server])
         assert is_on_disk(point)
         assert str(new.server) in (point / "identity").read_text()
 

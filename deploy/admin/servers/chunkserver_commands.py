@@ -271,7 +271,7 @@ def remove(target: Target, selectors: Sequence[str], *, accept_loss: bool, yes: 
         cluster.stop(echo, kill=True, only=[member.name for member in selected])
         wait_detected(target, [member.server for member in selected], up=False)
         call_leader(target, ForgetChunkservers(servers, accept_loss=accept_loss))
-        retired = member_slots.remove_chunkservers(cluster, servers)
+        retired = cluster.remove(servers)
     return [
         f"{name} is forgotten" + (f"; its directory is kept as {path}" if path else "")
         for name, path in ((name, retired.get(name)) for name in names)

@@ -47,7 +47,8 @@ def waiting_for(view: GroupView) -> str:
 
 
 def supervise(cluster: Cluster, lock: SupervisorLock) -> None:
-    """Run the servers of this machine until a stop signal, then stop them.
+    """Run the servers of this machine until a stop signal, then stop them. Also returns when the
+    last server has been retired.
 
     The messages are those of sd_notify(3). READY=1 does not wait for other machines: a service that
     is not ready delays the boot of its own machine.
@@ -63,6 +64,9 @@ def supervise(cluster: Cluster, lock: SupervisorLock) -> None:
     while not signals:
         lock.check_held()
         supervisor.check()
+        if not supervisor.cluster.file.members:
+            _end_retired(supervisor)
+            return
         lines = ["WATCHDOG=1"] if "WATCHDOG_USEC" in os.environ else []
         if supervisor.has_started and not is_ready:
             is_ready = True
@@ -81,6 +85,15 @@ def supervise(cluster: Cluster, lock: SupervisorLock) -> None:
     _log(f"{signal.Signals(signals[0]).name}: stopping the servers")
     stopped = supervisor.stop()
     _log(f"stopped {', '.join(stopped)}" if stopped else "no server was running")
+
+
+def _end_retired(supervisor: Supervisor) -> None:
+    """An exit before READY=1 would count as a failure, and be followed by a restart
+    (systemd.service(5), Type=notify; systemd.exec(5), $SERVICE_RESULT "protocol")."""
+    message = supervisor.cluster.retired_message()
+    notify("READY=1", f"STATUS={on_one_line(message)}")
+    supervisor.stop()
+    _log(message)
 
 
 def _log(text: str) -> None:
