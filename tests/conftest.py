@@ -13,7 +13,7 @@ from pathlib import Path
 
 import pytest
 from hypothesis import HealthCheck, settings
-from tidefs.deploy.local_cluster import processes
+from tidefs.deploy.local_cluster import processes, tcp_ports
 from tidefs.fs.access import local_identity
 from tidefs.fs.process.process import tune_memory
 from tidefs.tests import (
@@ -166,6 +166,8 @@ def pytest_configure(config):
     """Isolate the run, and start the watchdog: pytest-timeout cannot interrupt a thread that blocks
     in the kernel."""
     tune_memory()
+    # Clusters of parallel tests would take the predictable ports of each other's stopped servers.
+    os.environ[tcp_ports.FIRST_PORT_VARIABLE] = "0"
     is_worker = hasattr(config, "workerinput")
     if config.option.journal:
         if not is_worker:

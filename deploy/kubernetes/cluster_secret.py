@@ -17,9 +17,9 @@ from typing import NamedTuple
 import msgspec
 
 from ...fs.access.identity_files import AUTHORITY, AUTHORITY_KEY
+from ...fs.addresses import ip_host
 from ...fs.messages.locations import ServerAddress
 from ...fs.tls.certificates import Authority, is_key_of
-from ..admin.leader.server_names import ip_host
 from ..terminal.exits import Exit, Failure
 from .api import Secret, Secrets
 from .patience import not_yet

@@ -28,6 +28,7 @@ from ...fs.access.identity_files import (
 from ...fs.access.keyring import credentials_in
 from ...fs.access.local_identity import SOCKETS
 from ...fs.access.tokens import identify as request_identity
+from ...fs.addresses import plain_host
 from ...fs.errors import TideError
 from ...fs.messages.access import OWNER
 from ...fs.messages.hello import CLIENT
@@ -71,7 +72,7 @@ def create_authority(directory: Path, cluster: str) -> None:
 def is_own_address(host: str) -> bool:
     """Whether local servers can listen on an address, and be reached at it."""
     try:
-        family, kind, _, _, socket_address = socket.getaddrinfo(host.strip("[]"), 0)[0]
+        family, kind, _, _, socket_address = socket.getaddrinfo(plain_host(host), 0)[0]
         with socket.socket(family, kind) as probe:
             probe.bind(socket_address)
         return not ip_address(socket_address[0]).is_unspecified
@@ -85,7 +86,7 @@ def loopback_problem(host: str) -> str:
         return ""
     try:
         found = [
-            str(address_info[4][0]) for address_info in socket.getaddrinfo(host.strip("[]"), 0)
+            str(address_info[4][0]) for address_info in socket.getaddrinfo(plain_host(host), 0)
         ]
     except (OSError, UnicodeError):
         return ""
@@ -101,6 +102,12 @@ def check_own_address(host: str, what: str = "--address") -> None:
     """Failure(USAGE) unless the address is one of this machine, and suits its servers."""
     if problem := loopback_problem(host):
         raise Failure(Exit.USAGE, f"{what} {problem}")
+    if ":" in host and plain_host(host).startswith("fe80:"):
+        raise Failure(
+            Exit.USAGE,
+            f"{what} {host} is a link-local IPv6 address, which each machine writes differently:"
+            " give one that `ip address` lists with `scope global`",
+        )
     if not is_own_address(host):
         raise Failure(
             Exit.USAGE,

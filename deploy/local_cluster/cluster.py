@@ -1,13 +1,12 @@
 """Creates, starts and stops the server processes of a cluster directory."""
 
-import errno
 import os
 import shutil
 import socket
 import stat
 import tomllib
 from collections.abc import Collection, Sequence
-from contextlib import ExitStack, suppress
+from contextlib import suppress
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, NamedTuple
 
@@ -17,15 +16,16 @@ from ...client.mount.status_file import runtime_directory
 from ...fs import local_paths
 from ...fs.access.identity_files import IDENTITY
 from ...fs.access.local_identity import SOCKETS
+from ...fs.addresses import tcp_address
 from ...fs.discovery.members_file import read_known_members
 from ...fs.errors import Code, TideError
 from ...fs.imports import on_demand
 from ...fs.messages.hello import CHUNKSERVER, METASERVER
 from ...fs.messages.known_members import KnownMembers
 from ...fs.messages.locations import ServerAddress
+from ...fs.metrics.address import LOOPBACK
 from ...fs.ports import ballast
-from ...fs.ports.network_real import UNIX_PATH_MAX_BYTES
-from ...fs.ports.randomness import RealRandomness
+from ...fs.ports.network_real import UNIX_PATH_MAX_BYTES, is_loopback
 from ...fs.rpc.handshake import COMMAND, Side, check_versions
 from ..terminal.console import shell_word
 from ..terminal.exits import Exit, Failure
@@ -50,6 +50,7 @@ from .processes import (
     stop_processes,
     wait_ready,
 )
+from .tcp_ports import first_port, free_ports, probe_port
 
 if TYPE_CHECKING:
     import tomli_w
@@ -62,15 +63,8 @@ else:
     tomli_w = on_demand("tomli_w")
 
 
-LOOPBACK = "127.0.0.1"
-LOCAL_PORTS = Path("/proc/sys/net/ipv4/ip_local_port_range")
-PORT_MIN = 10_000
-"""Lower ports belong to well-known services."""
-ANY_PORT = 0
 SOCKET_PATH_MAX_BYTES = 100
 """A little less than the limit of sockaddr_un (unix(7): 108 bytes with the final zero)."""
-
-_randomness = RealRandomness()
 
 
 class Started(NamedTuple):
@@ -106,7 +100,7 @@ class Cluster:
         """The addresses of a member, the fastest first."""
         found = [f"unix:{self.socket_directory() / (member.name + '.sock')}"]
         if member.port:
-            found.append(f"tcp:{self.file.address or LOOPBACK}:{member.port}")
+            found.append(tcp_address(self.file.address or LOOPBACK, member.port))
         return found
 
     def listen_addresses(self, member: Member) -> list[str]:
@@ -225,8 +219,23 @@ class Cluster:
             " you can delete that directory"
         )
 
-    def set_address(self, address: str, members: Sequence[Member]) -> None:
-        """Write ``cluster.toml`` with the address and the ports for the next start."""
+    def new_ports(self, count: int) -> list[int]:
+        """Free ports for new members. Those of stopped members, and of metrics, are not free."""
+        endpoints = metrics_ports.metrics_addresses(self.directory, self.file).values()
+        taken = {member.port for member in self.file.members} | {one.port for one in endpoints}
+        return free_ports(count, self.file.address, taken)
+
+    def set_address(self, address: str) -> None:
+        """Write ``cluster.toml`` with the address and the ports for the next start. With its first
+        address for other machines, a directory gets the predictable ports."""
+        members = self.file.members
+        is_first = not self.file.address and not is_loopback(address) and first_port() != 0
+        if is_first or not any(member.port for member in members):
+            addressed = Cluster(self.directory, msgspec.structs.replace(self.file, address=address))
+            members = [
+                msgspec.structs.replace(member, port=port)
+                for member, port in zip(members, addressed.new_ports(len(members)), strict=True)
+            ]
         file = msgspec.structs.replace(self.file.with_members(members), address=address)
         write(self.directory, file)
         self.file = file
@@ -431,7 +440,7 @@ class Cluster:
         """Failure(CONFIG) when the address in ``cluster.toml`` is not one of this machine."""
         if self.file.address and not access.is_own_address(self.file.address):
             try:
-                socket.getaddrinfo(self.file.address.strip("[]"), 0)
+                socket.getaddrinfo(self.file.address, 0)
             except (OSError, UnicodeError) as error:
                 raise Failure(
                     Exit.CONFIG,
@@ -579,17 +588,14 @@ class Cluster:
         """A Failure when another process uses the port of the member."""
         if not member.port:
             return None
-        with socket.socket() as probe:
-            probe.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
-            try:
-                probe.bind((self.file.address or LOOPBACK, member.port))
-            except OSError as error:
-                return Failure(
-                    Exit.BUSY,
-                    f"port {member.port} of {member.name} cannot be used ({error.strerror}): stop"
-                    " the program that uses it, or change the port in"
-                    f" {self.directory}/cluster.toml",
-                )
+        try:
+            probe_port(self.file.address or LOOPBACK, member.port)
+        except OSError as error:
+            return Failure(
+                Exit.BUSY,
+                f"port {member.port} of {member.name} cannot be used ({error.strerror}): stop the"
+                f" program that uses it, or change the port in {self.directory}/cluster.toml",
+            )
         return None
 
     def _config(self, member: Member) -> str:
@@ -655,12 +661,12 @@ def make_directory(directory: Path) -> Path:
     return directory
 
 
-def open_or_create(directory: Path, shape: Shape) -> tuple[Cluster, bool]:
-    """Open the cluster in a locked directory, or create one; also returns whether it was
-    created."""
+def open_or_create(directory: Path, shape: Shape, address: str = "") -> tuple[Cluster, bool]:
+    """Open the cluster in a locked directory, or create one with this address; also returns whether
+    it was created."""
     if find_cluster(directory):
         return Cluster(directory, read(directory)), False
-    cluster = Cluster(directory, compose(shape, free_ports))
+    cluster = Cluster(directory, compose(shape, address))
     cluster.create()
     return cluster, True
 
@@ -676,26 +682,4 @@ def resolved(directory: Path) -> Path:
         raise Failure(
             Exit.FOREIGN, f"{found!r}: the name is not UTF-8 text; choose another directory"
         ) from None
-    return found
-
-
-def free_ports(count: int) -> list[int]:
-    """Return ``count`` distinct unused TCP ports.
-
-    If possible, they are outside the ephemeral range (ip(7), ip_local_port_range): otherwise
-    another program could hold a port when its server restarts.
-    """
-    given_out_from = int(LOCAL_PORTS.read_text().split()[0])
-    choice = range(PORT_MIN, given_out_from) or [ANY_PORT]
-    found: list[int] = []
-    with ExitStack() as stack:
-        while len(found) < count:
-            probe = stack.enter_context(socket.socket())
-            try:
-                probe.bind((LOOPBACK, choice[_randomness.below(len(choice))]))
-            except OSError as error:
-                if error.errno != errno.EADDRINUSE:
-                    raise
-            else:
-                found.append(probe.getsockname()[1])
     return found

@@ -7,12 +7,13 @@ repeating the command completes it.
 """
 
 import tomllib
-from collections.abc import Callable, Sequence
+from collections.abc import Sequence
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, NamedTuple
 
 import msgspec
 
+from ...fs.addresses import plain_host
 from ...fs.errors import TideError
 from ...fs.imports import on_demand
 from ...fs.labels import check_labels
@@ -22,6 +23,7 @@ from ...fs.ports.randomness import RealRandomness
 from ...fs.text_files import decode_text
 from ..terminal.exits import Exit, Failure
 from .cluster_directory import CLUSTER_FILE, os_failures, write_safely
+from .tcp_ports import free_ports
 
 if TYPE_CHECKING:
     import tomli_w
@@ -150,7 +152,7 @@ def check_odd(metaservers: int, what: str) -> None:
         )
 
 
-def compose(shape: Shape, free_ports: Callable[[int], list[int]]) -> ClusterFile:
+def compose(shape: Shape, address: str = "") -> ClusterFile:
     """Build the cluster file of a new cluster, with new ids."""
     roles = [(METASERVER, "meta", shape.metaservers), (CHUNKSERVER, "chunk", shape.chunkservers)]
     names = [
@@ -158,7 +160,7 @@ def compose(shape: Shape, free_ports: Callable[[int], list[int]]) -> ClusterFile
         for role, front, count in roles
         for number in range(1, count + 1)
     ]
-    ports = free_ports(len(names)) if shape.tcp else [0] * len(names)
+    ports = free_ports(len(names), address) if shape.tcp else [0] * len(names)
     members = [
         Member(role=role, name=name, server=new_server_id(), port=port)
         for (role, name), port in zip(names, ports, strict=True)
@@ -168,13 +170,13 @@ def compose(shape: Shape, free_ports: Callable[[int], list[int]]) -> ClusterFile
         cluster=_randomness.bytes(8).hex(),
         replicas=shape.replicas,
         members=members,
+        address=plain_host(address),
     ).with_version()
 
 
 def compose_joined(
     cluster: str,
     servers: Sequence[tuple[str, int]],
-    ports: Sequence[int],
     address: str,
     elsewhere: list[str],
 ) -> ClusterFile:
@@ -183,7 +185,10 @@ def compose_joined(
     will replace."""
     names = {METASERVER: "meta-1", CHUNKSERVER: "chunk-1"}
     members = []
-    for (role, server), port in zip(dict(servers).items(), ports, strict=True):
+    last = dict(servers)
+    roles = [role for role in names if role in last]
+    for role, port in zip(roles, free_ports(len(roles), address), strict=True):
+        server = last[role]
         lost = [other for its, other in servers if its == role == METASERVER and other != server]
         members.append(Member(role, names[role], server, port, bool(lost), lost))
     return ClusterFile(
@@ -192,7 +197,7 @@ def compose_joined(
         replicas=1,
         members=members,
         secured=True,
-        address=address,
+        address=plain_host(address),
         elsewhere=elsewhere,
     )
 
@@ -239,7 +244,7 @@ def read(directory: Path) -> ClusterFile:
             Exit.FOREIGN,
             f"{path} is damaged: {error}; restore it from a backup, or correct that line",
         ) from None
-    return cluster
+    return msgspec.structs.replace(cluster, address=plain_host(cluster.address))
 
 
 def _check(cluster: ClusterFile) -> None:

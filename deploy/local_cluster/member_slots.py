@@ -13,7 +13,7 @@ import msgspec
 from ...fs.messages.hello import CHUNKSERVER, METASERVER
 from ..terminal.exits import Exit, Failure
 from . import data_directories
-from .cluster import Cluster, free_ports
+from .cluster import Cluster
 from .cluster_directory import Echo
 from .cluster_file import CHUNKSERVERS_MAX, Member, new_server_id, write
 
@@ -32,7 +32,7 @@ def add_members(
     taken = {member.name for member in file.members}
     free = (f"meta-{number}" for number in count(1) if f"meta-{number}" not in taken)
     tcp = bool(file.address) or any(member.port for member in file.of(METASERVER))
-    ports = free_ports(number) if tcp else [0] * number
+    ports = cluster.new_ports(number) if tcp else [0] * number
     new = [Member(METASERVER, next(free), new_server_id(), port, joining) for port in ports]
     allow(new)
     data_directories.remove_unused(cluster.directory, file.members)
@@ -123,7 +123,7 @@ def add_chunkservers(
     }
     free = (name for number_in_name in count(1) if (name := f"chunk-{number_in_name}") not in taken)
     tcp = bool(file.address) or any(member.port for member in file.members)
-    ports = free_ports(number) if tcp else [0] * number
+    ports = cluster.new_ports(number) if tcp else [0] * number
     new = [
         Member(CHUNKSERVER, next(free), new_server_id(), port, labels=list(labels))
         for port in ports

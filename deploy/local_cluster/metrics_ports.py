@@ -5,7 +5,6 @@ further server has the port that corresponds to the number in its name, so a por
 when other servers are added or removed.
 """
 
-import socket
 from pathlib import Path
 
 from ...fs.errors import TideError
@@ -14,6 +13,7 @@ from ...fs.metrics.address import PORT_MAX, MetricsAddress, parse_metrics_addres
 from ..terminal.exits import Exit, Failure
 from .cluster_directory import CLUSTER_FILE
 from .cluster_file import ClusterFile, Member
+from .tcp_ports import probe_port
 
 
 def metrics_addresses(directory: Path, file: ClusterFile) -> dict[str, MetricsAddress]:
@@ -55,12 +55,7 @@ def _numbers(members: list[Member]) -> list[int]:
 def unusable_warning(who: str, address: MetricsAddress) -> str:
     """A warning if a process that starts now cannot listen on the address; else empty."""
     try:
-        (family, _, _, _, where), *_ = socket.getaddrinfo(
-            address.host.strip("[]"), address.port, type=socket.SOCK_STREAM
-        )
-        with socket.socket(family) as probe:
-            probe.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
-            probe.bind(where)
+        probe_port(address.host, address.port)
     except (OSError, UnicodeError) as error:
         reason = getattr(error, "strerror", None) or error
         return (

@@ -4,6 +4,7 @@ I/O."""
 import re
 from typing import NamedTuple
 
+from ..addresses import host_and_port
 from ..errors import Code, TideError
 
 LOOPBACK = "127.0.0.1"
@@ -20,7 +21,7 @@ class MetricsAddress(NamedTuple):
     port: int
 
     def __str__(self) -> str:
-        return f"{self.host}:{self.port}"
+        return host_and_port(self.host, self.port)
 
 
 def is_metrics_address(text: str) -> bool:

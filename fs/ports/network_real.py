@@ -15,6 +15,7 @@ from typing import Any, NamedTuple
 
 import trio
 
+from ..addresses import tcp_address
 from ..codec import Buffer
 from ..errors import Code, TideError
 from ..limits import MIB
@@ -195,7 +196,7 @@ class RealListener:
             else:
                 self._count += 1
                 _tune(accepted)
-                remote = f"{self._address}#{self._count}" if self._path else _tcp_name(peer)
+                remote = f"{self._address}#{self._count}" if self._path else tcp_address(*peer[:2])
                 nursery.start_soon(self._handle, handle, RealStream(accepted, remote))
 
     async def _handle(
@@ -246,8 +247,7 @@ class RealNetwork:
                 address,
                 bound[0],
             )
-        host = f"[{parsed.host}]" if ":" in parsed.host else parsed.host
-        return RealListener(listening, f"tcp:{host}:{listening[0].getsockname()[1]}", "")
+        return RealListener(listening, tcp_address(parsed.host, listening[0].getsockname()[1]), "")
 
 
 # --- connecting --------------------------------------------------------------------------------
@@ -382,11 +382,6 @@ def _listen(family: int, where: Any, *, beside_others: bool = False) -> socket.s
         listening.close()
         raise
     return listening
-
-
-def _tcp_name(peer: tuple[str, int]) -> str:
-    host = f"[{peer[0]}]" if ":" in peer[0] else peer[0]
-    return f"tcp:{host}:{peer[1]}"
 
 
 def _remove_stale(parsed: Address) -> None:

@@ -10,7 +10,7 @@ from random import Random
 
 import pytest
 import tidefs
-from tidefs.deploy.local_cluster.cluster import free_ports
+from tidefs.deploy.local_cluster.tcp_ports import free_ports
 from tidefs.fs.limits import CHUNK_BYTES, MIB
 from tidefs.tests.live_cluster import TIDEFS, call, issue_identities
 from tidefs.tests.tidy.packages import ROOT

@@ -1,7 +1,7 @@
 """Metaserver processes with manually written configuration files."""
 
 import pytest
-from tidefs.deploy.local_cluster.cluster import free_ports
+from tidefs.deploy.local_cluster.tcp_ports import free_ports
 from tidefs.tests.live_cluster import LiveServer, issue_identities
 
 CLUSTER = "b9f1c2d3e4a50617"

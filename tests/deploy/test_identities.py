@@ -4,7 +4,7 @@ import re
 import subprocess
 
 import pytest
-from tidefs.deploy.local_cluster.cluster import free_ports
+from tidefs.deploy.local_cluster.tcp_ports import free_ports
 from tidefs.deploy.terminal.exits import Exit
 from tidefs.fs.tls.certificates import new_authority
 from tidefs.tests.live_cluster import TIDEFS, call

@@ -125,7 +125,7 @@ def test_access_enable_restarts_the_servers_that_an_interruption_left_behind(mak
     cluster = make_cluster()
     before = cluster.pids()
     opened = open_cluster(cluster.directory)
-    opened.set_address("127.0.0.2", opened.file.members)
+    opened.set_address("127.0.0.2")
     cluster.call("access", "enable", cluster.directory)
     after = cluster.pids()
     assert all(after[name] != pid for name, pid in before.items())

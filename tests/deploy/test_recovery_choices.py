@@ -5,7 +5,7 @@ from tidefs.chunkserver.disks.table import FIRST_ID, DiskRecord, DiskTable
 from tidefs.deploy.admin.recovery.authority import Keys
 from tidefs.deploy.admin.recovery.local_members import chunkserver_term
 from tidefs.deploy.local_cluster.access import write_secrets
-from tidefs.deploy.local_cluster.cluster import Cluster, free_ports
+from tidefs.deploy.local_cluster.cluster import Cluster
 from tidefs.deploy.local_cluster.cluster_file import EMBEDDED, compose
 from tidefs.fs.access.trust import succession_statement
 from tidefs.fs.messages.access import Access
@@ -74,7 +74,7 @@ def test_the_authority_of_a_new_group(tmp_path, state, directories, expected, ke
 
 
 def test_the_term_of_a_chunkserver_is_read_from_any_disk(tmp_path, capsys):
-    cluster = Cluster(tmp_path, compose(EMBEDDED, free_ports))
+    cluster = Cluster(tmp_path, compose(EMBEDDED))
     assert chunkserver_term(cluster) == 0
     first, second = tmp_path / "chunk-1" / "data", tmp_path / "second"
     first.mkdir(parents=True)

@@ -17,7 +17,8 @@ from tidefs.deploy.admin.leader.target import connection_settings_of
 from tidefs.deploy.admin.recovery import backups
 from tidefs.deploy.admin.recovery.census import find_running
 from tidefs.deploy.local_cluster import access
-from tidefs.deploy.local_cluster.cluster import free_ports, open_cluster
+from tidefs.deploy.local_cluster.cluster import open_cluster
+from tidefs.deploy.local_cluster.tcp_ports import free_ports
 from tidefs.deploy.terminal.exits import Exit, Failure
 from tidefs.fs.access.trust import readmission_code
 from tidefs.fs.errors import Code, TideError

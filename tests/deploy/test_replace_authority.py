@@ -11,7 +11,8 @@ import trio
 from click.testing import CliRunner
 from tidefs.deploy.cli.dispatch import tidefs
 from tidefs.deploy.local_cluster.access import write_secrets
-from tidefs.deploy.local_cluster.cluster import free_ports, open_cluster
+from tidefs.deploy.local_cluster.cluster import open_cluster
+from tidefs.deploy.local_cluster.tcp_ports import free_ports
 from tidefs.deploy.terminal.exits import Exit
 from tidefs.fs.access.identity_files import IdentityFiles
 from tidefs.fs.access.one_request import request_once

@@ -3,6 +3,7 @@
 import os
 import socket
 
+import msgspec
 import pytest
 from click.testing import CliRunner
 from tidefs.deploy.admin.leader.sources import Source
@@ -12,7 +13,7 @@ from tidefs.deploy.cli.dispatch import tidefs
 from tidefs.deploy.local_cluster import access
 from tidefs.deploy.local_cluster import cluster as cluster_module
 from tidefs.deploy.local_cluster.cluster import Cluster, make_directory, open_or_create
-from tidefs.deploy.local_cluster.cluster_file import EMBEDDED, read
+from tidefs.deploy.local_cluster.cluster_file import EMBEDDED, read, write
 from tidefs.deploy.local_cluster.mount_refs import keep_running, live_refs, use_cluster
 from tidefs.deploy.terminal.exits import Exit, Failure
 from tidefs.fs.process.config import Config, load
@@ -102,6 +103,6 @@ def test_an_unresolved_name_is_not_taken_for_a_changed_address(cluster, monkeypa
     def getaddrinfo(*_):
         raise socket.gaierror(socket.EAI_AGAIN, "told to fail")
 
-    cluster.set_address("alpha.test", cluster.file.members)
+    write(cluster.directory, msgspec.structs.replace(cluster.file, address="alpha.test"))
     monkeypatch.setattr(socket, "getaddrinfo", getaddrinfo)
     assert "cannot be resolved" in run("up", cluster.directory).output

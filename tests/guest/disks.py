@@ -15,7 +15,7 @@ HOST, GUEST = "10.0.0.1", "10.0.0.9"
 SUITE = "bookworm"
 KERNELS = {"6.1": "linux-image-amd64", "6.12": "linux-image-6.12-amd64"}
 PACKAGES = """systemd-sysv udev dbus libpam-systemd initramfs-tools zstd kmod procps iproute2 fuse3
-    python3-venv openssh-server"""
+    python3-venv openssh-server sudo"""
 UNUSED_MODULES = """sound drivers/gpu drivers/media drivers/infiniband drivers/iio drivers/usb
     drivers/staging drivers/net/wireless drivers/net/ethernet"""
 UNUSED = [

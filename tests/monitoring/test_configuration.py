@@ -12,7 +12,8 @@ from tidefs.deploy.terminal.exits import Failure
 from tidefs.fs.errors import TideError
 from tidefs.metaserver.config import MetaserverConfig
 
-FILE = compose(Shape(3, 3, 1, tcp=True), lambda count: list(range(7000, 7000 + count)))
+FILE = compose(Shape(3, 3, 1, tcp=False))
+FILE = FILE.with_members([replace(one, port=port) for port, one in enumerate(FILE.members, 7000)])
 
 
 def addresses(file=FILE, **by_role):

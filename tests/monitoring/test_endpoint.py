@@ -7,7 +7,7 @@ import sys
 
 import pytest
 import trio
-from tidefs.deploy.local_cluster.cluster import free_ports
+from tidefs.deploy.local_cluster.tcp_ports import free_ports
 from tidefs.fs.messages.monitoring import Sample
 from tidefs.fs.metrics import endpoint
 from tidefs.fs.metrics.latencies import Latencies

@@ -11,7 +11,7 @@ from urllib.parse import urlencode
 
 import pytest
 from tidefs.deploy.local_cluster import cluster_file
-from tidefs.deploy.local_cluster.cluster import free_ports
+from tidefs.deploy.local_cluster.tcp_ports import free_ports
 from tidefs.deploy.terminal.exits import Exit
 from tidefs.fs.metrics.catalog import HELP, PREFIX
 from tidefs.tests.live_cluster import TIDEFS, LiveCluster, call

@@ -17,6 +17,7 @@ import trio
 from msgspec.structs import replace
 
 from ....fs.access.tokens import SECRET_BYTES, new_token
+from ....fs.addresses import ip_host
 from ....fs.escapes import on_one_line
 from ....fs.messages.access import ANY_USER, Access, AddAccess, ListAccess
 from ....fs.messages.hello import CHUNKSERVER, METASERVER
@@ -218,11 +219,7 @@ def _source_of(leader: MemberStatus, target: Target) -> str:
         *target.addresses,
         *(address for server_address in server_addresses for address in server_address.addresses),
     ]
-    usable = [
-        address
-        for address in found
-        if address.startswith(_TCP) and not address.startswith("tcp:0.0.0.0:")
-    ]
+    usable = [address for address in found if ip_host(address) not in ("", "0.0.0.0", "::")]
     return ",".join(address.removeprefix(_TCP) for address in dict.fromkeys(usable))
 
 

@@ -15,13 +15,15 @@ from ....fs.messages.access import Enrolled
 from ....fs.messages.hello import CHUNKSERVER, METASERVER
 from ....fs.ports.real import real_ports
 from ...local_cluster import access, data_directories
-from ...local_cluster.cluster import Cluster, free_ports
+from ...local_cluster.cluster import Cluster
 from ...local_cluster.cluster_file import compose_joined, write
 from ...terminal.console import echo
 from ...terminal.exits import Exit, Failure, failure_of
 from ..leader.sources import Source, unwrapped
 
 _WITH_TOKEN = re.compile(r"([A-Za-z2-7]{20,})@(.*)", re.DOTALL)
+IPV6_ADDR_PREFERENCES, IPV6_PREFER_SRC_PUBLIC = 72, 2
+"""From linux/in6.h (RFC 5014). The default source can be a temporary address, which expires."""
 
 
 def split_token(text: str) -> tuple[Token | None, str]:
@@ -67,7 +69,6 @@ def join_servers(token: Token, addresses: Sequence[str], directory: Path, host: 
     file = compose_joined(
         enrolled.cluster,
         enrolled.servers,
-        free_ports(len(dict(enrolled.servers))),
         host or _own_address(addresses[0]),
         list(addresses),
     )
@@ -94,5 +95,7 @@ def _own_address(address: str) -> str:
         0
     ]
     with socket.socket(family, kind) as probe:
+        if family == socket.AF_INET6:
+            probe.setsockopt(socket.IPPROTO_IPV6, IPV6_ADDR_PREFERENCES, IPV6_PREFER_SRC_PUBLIC)
         probe.connect(remote)
         return str(probe.getsockname()[0])

@@ -11,6 +11,7 @@ from typing import NamedTuple
 from ....fs import local_paths
 from ....fs.access.keyring import Keyring, Limits, keyring_directory, limits_in
 from ....fs.access.local_identity import local_identities
+from ....fs.addresses import tcp_address
 from ....fs.errors import Code, TideError
 from ....fs.messages.access import ANY_USER
 from ....fs.messages.hello import METASERVER
@@ -67,7 +68,7 @@ def _without_wildcard(address: str, host: str) -> str:
     parsed = parse_address(address)
     with suppress(ValueError):
         if ip_address(parsed.host).is_unspecified:
-            return f"tcp:{host or 'localhost'}:{parsed.port}"
+            return tcp_address(host or "localhost", parsed.port)
     return address
 
 

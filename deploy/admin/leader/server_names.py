@@ -8,6 +8,7 @@ or ambiguous is identified by its id.
 import re
 from collections.abc import Iterable, Mapping, Sequence
 
+from ....fs.addresses import host_and_port, ip_host, plain_host
 from ....fs.ids import ServerId, server_name
 from ....fs.messages.locations import ServerAddress
 from ...terminal.exits import Exit, Failure
@@ -16,11 +17,6 @@ ID_PREFIX_MIN = 4
 """A shorter id prefix could easily match the wrong server."""
 
 _SOCKET = re.compile(r"unix:.*/((?:meta|chunk)-\d+)\.sock", re.DOTALL)
-
-
-def ip_host(address: str) -> str:
-    """The host part of ``tcp:host:port``; empty for another kind of address."""
-    return address[4:].rpartition(":")[0] if address.startswith("tcp:") else ""
 
 
 def short_name(server_address: ServerAddress) -> str:
@@ -80,7 +76,7 @@ class ServerNames:
         return (
             [server for server in servers if self._local.get(server) == selector]
             or [server for server in servers if selector in self._qualified(server)]
-            or [server for server in servers if selector in self._hosts(server)]
+            or [server for server in servers if plain_host(selector) in self._hosts(server)]
             or [
                 server for server in servers if is_long and _id(server).startswith(selector.lower())
             ]
@@ -113,7 +109,7 @@ class ServerNames:
     def _qualified(self, server: int) -> list[str]:
         server_address = self.places.get(server)
         name = self._local.get(server) or (short_name(server_address) if server_address else "")
-        return [f"{host}:{name}" for host in self._hosts(server)] if name else []
+        return [host_and_port(host, name) for host in self._hosts(server)] if name else []
 
 
 def _id(server: int) -> str:

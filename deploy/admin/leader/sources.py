@@ -31,6 +31,10 @@ _MISTAKES = (
         "looks like an address without a valid port; give host:port, and no path",
     ),
     (
+        re.compile(r"\[?([0-9a-f]*:){2}[0-9a-f:.]*\]?(,.*)?", re.IGNORECASE),
+        "looks like an IPv6 address; give it in brackets and with a port: [address]:port",
+    ),
+    (
         re.compile(r".*[:,].*"),
         "looks like an address; give host:port[,host:port...], without a scheme or a path",
     ),

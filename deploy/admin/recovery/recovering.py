@@ -9,6 +9,7 @@ import trio
 from msgspec.structs import replace
 
 from ....fs import local_paths
+from ....fs.addresses import ip_host
 from ....fs.errors import Code, TideError
 from ....fs.limits import START_TIMEOUT_MS
 from ....fs.messages.hello import METASERVER
@@ -19,10 +20,11 @@ from ....metaserver.config import MetaserverConfig
 from ....metaserver.state.new_history import FIRST_TERM
 from ....metaserver.storage import fence_mark
 from ...local_cluster import data_directories
-from ...local_cluster.cluster import Cluster, free_ports, make_directory, open_cluster, resolved
+from ...local_cluster.cluster import Cluster, make_directory, open_cluster, resolved
 from ...local_cluster.cluster_directory import MEMBERS_LOCK_FILE, find_cluster, locked
 from ...local_cluster.cluster_file import FORMAT_VERSION, ClusterFile, Member, new_server_id, write
 from ...local_cluster.data_directories import DATA, is_fenced
+from ...local_cluster.tcp_ports import free_ports
 from ...terminal.console import confirm, echo, shell_word
 from ...terminal.exits import Exit, Failure
 from ..leader.target import connection_settings_of
@@ -311,16 +313,16 @@ def _new_cluster(backup: Backup, directory: Path, address: str) -> Cluster:
     """Build, but do not write, a cluster without chunkservers. If a metaserver had this address,
     its port is reused, so that chunkservers and mounts find the new one."""
     before = [
-        old_address.rpartition(":")
+        (ip_host(old_address), int(old_address.rpartition(":")[2]))
         for server_address in backup.header.members
         for old_address in server_address.addresses
+        if ip_host(old_address)
     ]
-    hosts = [host.removeprefix("tcp:") for host, _, _ in before if host.startswith("tcp:")]
-    if not address and not all(map(is_loopback, hosts)):
+    if not address and not all(is_loopback(host) for host, _ in before):
         raise Failure(
             Exit.USAGE, "give --address HOST: the address at which other machines reach this one"
         )
-    ports = [int(port) for host, _, port in before if host == f"tcp:{address}"] or free_ports(1)
+    ports = [port for host, port in before if host == address] or free_ports(1, address)
     member = Member(METASERVER, FIRST_NAME, new_server_id(), ports[0])
     file = ClusterFile(
         FORMAT_VERSION, backup.header.cluster, 1, [member], secured=True, address=address
@@ -332,7 +334,7 @@ def _new_member(cluster: Cluster) -> Member:
     """Build the new metaserver, with the name and port of a lost one if there is any."""
     for lost in cluster.file.of(METASERVER):
         return replace(lost, server=new_server_id())
-    return Member(METASERVER, FIRST_NAME, new_server_id(), free_ports(1)[0])
+    return Member(METASERVER, FIRST_NAME, new_server_id(), cluster.new_ports(1)[0])
 
 
 def _check_cluster(backup: Backup, cluster: str, where: object) -> None:

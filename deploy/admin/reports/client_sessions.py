@@ -5,6 +5,7 @@ from collections.abc import Callable, Sequence
 import msgspec
 import trio
 
+from ....fs.addresses import ip_host
 from ....fs.errors import Code
 from ....fs.escapes import on_one_line
 from ....fs.messages import clients
@@ -79,7 +80,7 @@ def sessions_named(sessions: Sequence[ClientSession], selector: str) -> list[Cli
 def _address_forms(address: str) -> set[str]:
     """An address with and without its port."""
     bare = address.removeprefix("tcp:")
-    return {address, bare, bare.rpartition(":")[0].strip("[]")}
+    return {address, bare, ip_host(address) or bare}
 
 
 async def losses_of_eviction(leader: RequestSender, sessions: Sequence[int]) -> list[str]:

@@ -12,6 +12,7 @@ from collections.abc import Mapping, Sequence
 import trio
 from msgspec.structs import replace
 
+from ....fs.addresses import ip_host, plain_host, tcp_address
 from ....fs.errors import TideError
 from ....fs.messages.known_members import KnownMembers
 from ....fs.messages.locations import ServerAddress
@@ -23,11 +24,10 @@ from ...local_cluster.mount_refs import keep_running
 from ...terminal.console import echo
 from ...terminal.exits import Exit, Failure
 from ..leader.group_view import LEADER_TIMEOUT_MS, GroupObserver, GroupView
-from ..leader.server_names import ip_host
 from ..leader.target import Target
 from .membership import change_members, configuration_of
 
-_HOST = r"[A-Za-z0-9_][A-Za-z0-9_.-]*"
+_HOST = r"[A-Za-z0-9_][A-Za-z0-9_.-]*|\[?(?:[0-9A-Fa-f]*:){2}[0-9A-Fa-f:.]*\]?"
 _CHANGE = re.compile(rf"(?:({_HOST})=)?({_HOST})")
 
 
@@ -78,8 +78,8 @@ def _parse(cluster: Cluster, arguments: Sequence[str]) -> dict[str, str]:
         found = _CHANGE.fullmatch(word)
         if found is None:
             raise Failure(Exit.USAGE, f"{word!r}: give NEW or OLD=NEW, each a host without a port")
-        old = found[1] or cluster.file.address
-        new = found[2]
+        old = plain_host(found[1] or cluster.file.address)
+        new = plain_host(found[2])
         if changes.setdefault(old, new) != new:
             raise Failure(Exit.USAGE, f"{old} is given two new addresses")
     changes = {old: new for old, new in changes.items() if old != new}
@@ -144,4 +144,4 @@ def _new_addresses(
 
 def _changed(address: str, changes: Mapping[str, str]) -> str:
     host = ip_host(address)
-    return f"tcp:{changes[host]}:{address.rpartition(':')[2]}" if host in changes else address
+    return tcp_address(changes[host], address.rpartition(":")[2]) if host in changes else address

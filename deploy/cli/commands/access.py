@@ -9,8 +9,8 @@ from contextlib import suppress
 from pathlib import Path
 
 import click
-from msgspec.structs import replace
 
+from ....fs.addresses import plain_host
 from ....fs.attributes import Kind
 from ....fs.errors import Code, TideError
 from ....fs.escapes import on_one_line
@@ -42,9 +42,9 @@ from ...admin.leader.session import Session
 from ...admin.leader.target import Target, connection_settings_of, observer_of
 from ...admin.volumes import named
 from ...local_cluster import access as files
-from ...local_cluster.cluster import Cluster, free_ports, open_cluster
+from ...local_cluster.cluster import Cluster, open_cluster
 from ...local_cluster.cluster_directory import locked
-from ...local_cluster.cluster_file import Member, new_server_id
+from ...local_cluster.cluster_file import new_server_id
 from ...terminal.console import confirm, count, echo, shell_word, table
 from ...terminal.exits import Exit, Failure
 from .common import print_lines, source_argument, yes_option
@@ -183,7 +183,7 @@ def enable(directory: Path, address: str) -> None:
     that use DIR as their SOURCE need none: the permissions of the directory control their access.
     """
     directory = open_cluster(directory).directory
-    if address:
+    if address := plain_host(address):
         files.check_own_address(address)
     with locked(directory, echo):
         cluster = open_cluster(directory)
@@ -196,7 +196,7 @@ def enable(directory: Path, address: str) -> None:
             )
         cluster.check_release()
         if address:
-            cluster.set_address(address, _with_ports(cluster.file.members))
+            cluster.set_address(address)
         _start_again(cluster)  # also completes an interrupted command
     click.echo(f"{directory}: only its owner and enrolled machines can connect")
     if wanted:
@@ -207,14 +207,6 @@ def enable(directory: Path, address: str) -> None:
             " --address"
             " HOST"
         )
-
-
-def _with_ports(members: list[Member]) -> list[Member]:
-    """The servers of a cluster that `tidefs mount` has created have only Unix sockets."""
-    if any(member.port for member in members):
-        return members
-    ports = free_ports(len(members))
-    return [replace(member, port=port) for member, port in zip(members, ports, strict=True)]
 
 
 def _start_again(cluster: Cluster) -> None:
@@ -325,8 +317,8 @@ def add(
         return await authorise(session, target, access)
 
     invitation = with_leader(target, work)
-    click.echo(f"on {name}, once:  tidefs mount {invitation} MOUNTPOINT")
-    click.echo(f"later:  tidefs mount {invitation.partition('@')[2]} MOUNTPOINT")
+    click.echo(f"on {name}, once:  tidefs mount {shell_word(invitation)} MOUNTPOINT")
+    click.echo(f"later:  tidefs mount {shell_word(invitation.partition('@')[2])} MOUNTPOINT")
     if limit := reach_limit(target):
         echo(limit)
 

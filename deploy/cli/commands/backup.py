@@ -9,6 +9,7 @@ import trio
 
 from ....client.file_io.backend import Backend
 from ....client.mount.status_file import log_name, runtime_directory
+from ....fs.addresses import plain_host
 from ....fs.limits import SOFT_TIMEOUT_MS
 from ....fs.messages.hello import CHUNKSERVER
 from ....fs.messages.meta import GetStatus
@@ -211,7 +212,7 @@ def restore(
     """
     options = recovering.RestoreOptions(new_authority, yes)
     if directory is not None and config_path is None:
-        if address:
+        if address := plain_host(address):
             check_own_address(address)
         found = trio.run(backups.verify, file)
         lines = recovering.restore_directory(found, directory, address, options)

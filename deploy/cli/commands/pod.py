@@ -9,7 +9,7 @@ import click
 import msgspec
 
 from ....fs.access.keyring import keyring_directory
-from ...admin.leader.server_names import ip_host
+from ....fs.addresses import ip_host
 from ...admin.leader.sources import parse_addresses
 from ...admin.leader.target import Target
 from ...kubernetes import clients, servers

@@ -4,6 +4,7 @@ from contextlib import suppress
 
 import click
 
+from ....fs.addresses import plain_host
 from ....fs.errors import Code, TideError
 from ....fs.ids import ServerId, server_name
 from ....fs.limits import REPLICAS_DEFAULT
@@ -107,6 +108,7 @@ def up(
     of `tidefs mount`, `tidefs status` and other commands.
     """
     path = parse_directory(directory)
+    address = plain_host(address)
     if (no_create or replaced or damaged) and not is_cluster(path):
         raise Failure(Exit.FOREIGN, f"there is no cluster in {path}: is its disk mounted?")
     wanted = (metaservers, chunkservers, replicas)
@@ -116,18 +118,16 @@ def up(
             check_own_address(address)
     path = make_directory(path)
     with locked(path, echo):
-        cluster, made = open_or_create(path, _shape(*wanted))
+        cluster, made = open_or_create(path, _shape(*wanted), address)
         if not made:
             _check_same(cluster, *wanted)
-        if address and made:
-            cluster.set_address(address, cluster.file.members)
-        elif address and cluster.file.address not in ("", address):
+        if address and cluster.file.address not in ("", address):
             raise Failure(
                 Exit.USAGE,
                 f"the servers in {path} have the address {cluster.file.address}: `tidefs cluster"
                 f" readdress {path} {address}` changes that",
             )
-        elif address and address != cluster.file.address:
+        if address and address != cluster.file.address:
             raise Failure(
                 Exit.USAGE,
                 f"the cluster in {path} was created without this address: `tidefs access enable"

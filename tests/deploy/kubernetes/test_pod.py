@@ -13,7 +13,7 @@ from click.testing import CliRunner
 from tidefs.deploy.cli.dispatch import tidefs
 from tidefs.deploy.kubernetes import api, patience, servers
 from tidefs.deploy.kubernetes.servers import Claim
-from tidefs.deploy.local_cluster.cluster import free_ports
+from tidefs.deploy.local_cluster.tcp_ports import free_ports
 from tidefs.deploy.terminal.exits import Exit
 from tidefs.fs.access.keyring import credentials_in
 from tidefs.fs.tls.certificates import holder_of, new_authority, new_key

@@ -17,7 +17,7 @@ from tidefs.deploy.local_cluster.cluster import (
     open_or_create,
 )
 from tidefs.deploy.local_cluster.cluster_directory import locked, write_safely
-from tidefs.deploy.local_cluster.cluster_file import EMBEDDED, Shape, read, write
+from tidefs.deploy.local_cluster.cluster_file import EMBEDDED, Shape, compose, read, write
 from tidefs.deploy.terminal.exits import Exit, Failure
 
 THREE = Shape(metaservers=1, chunkservers=3, replicas=3, tcp=True)
@@ -61,21 +61,10 @@ def test_the_cluster_file_round_trips(tmp_path):
     assert len(set(ports)) == 4
 
 
-def test_ports_are_outside_the_ephemeral_range(tmp_path, monkeypatch):
-    """The port of a server must be free whenever the server is started."""
-    ports = clusters.free_ports(20)
-    given_out_from = int(clusters.LOCAL_PORTS.read_text().split()[0])
-    assert len({*ports}) == 20
-    assert max(ports) < given_out_from
-    monkeypatch.setattr(clusters, "LOCAL_PORTS", tmp_path / "all")
-    clusters.LOCAL_PORTS.write_text("1024\t65535\n")
-    assert len({*clusters.free_ports(20)}) == 20
-
-
 def test_a_concurrently_created_cluster_is_not_foreign(tmp_path, monkeypatch):
     def late(directory):
         monkeypatch.undo()
-        Cluster(tmp_path, clusters.compose(THREE, clusters.free_ports)).create()
+        Cluster(tmp_path, compose(THREE)).create()
         return os.listdir(directory)
 
     monkeypatch.setattr(os, "listdir", late)
