@@ -22,6 +22,7 @@ from ..fs.ports import Ports
 from ..fs.ports.directories import Directories
 from ..fs.ports.disk import DiskSpace
 from ..fs.ports.network import Listener
+from ..fs.process.retirement import mark_retired
 from ..fs.rpc.handshake import Identity
 from ..fs.rpc.peer import serve
 from .capabilities import CapabilityCheck
@@ -120,6 +121,11 @@ async def _serve(
     )
     meter = RequestMeter(ports.clock) if config.metrics else None
     listeners: list[Listener] = []
+
+    async def dismiss() -> None:
+        await mark_retired(ports.disk)
+        stopping.set()
+
     try:
         for address in config.listen:
             listeners.append(await ports.network.listen(address))
@@ -140,6 +146,7 @@ async def _serve(
                 pending.chunk_changed,
                 capabilities,
                 meter,
+                dismiss,
             )
             guarded = None
             if capabilities is not None:

@@ -59,6 +59,7 @@ from ..fs.messages.chunk import (
 from ..fs.messages.disks import ApplyToDisk, Disks, GetDisks
 from ..fs.messages.hello import CHUNKSERVER, METASERVER
 from ..fs.messages.locations import ServerAddress
+from ..fs.messages.steering import Dismiss
 from ..fs.metrics.request_meter import RequestMeter
 from ..fs.rpc.peer import Incoming
 from .capabilities import CapabilityCheck
@@ -106,6 +107,7 @@ class Service:
         on_chunk_changed: Callable[[int], None],
         capabilities: CapabilityCheck | None,
         meter: RequestMeter | None,
+        dismiss: Callable[[], Awaitable[None]],
     ) -> None:
         self._meter = meter
         self._server = server
@@ -156,6 +158,7 @@ class Service:
             SyncAllChunks: lambda request: store.sync_all(),
             GetDisks: self._get_disks,
             ApplyToDisk: disks.apply,
+            Dismiss: lambda request: dismiss(),
         }
 
     def handle(self, incoming: Incoming) -> Awaitable[None] | None:

@@ -26,6 +26,7 @@ from ..fs.process.process import (
     tune_memory,
     write_ready_file,
 )
+from ..fs.process.retirement import check_not_retired
 from ..fs.rpc.handshake import Identity
 from .config import ChunkserverConfig
 from .disks.formatting import format_data
@@ -95,6 +96,7 @@ async def _run_server(config_path: str) -> None:
     raise_file_limit()
     config = _with_table_file(config, config_path)
     ports = real_ports(config.data)
+    check_not_retired(ports.disk, config.data)
     if config.identity:
         trusted = config.access or config.identity
         ports, _ = secured(ports, config.identity, trusted, RealDisk(trusted))

@@ -85,6 +85,8 @@ directory retains."""
 
 ACCESS_NAME_MAX = 64
 """The maximum number of characters in the name of an enrolled machine."""
+METASERVER_MACHINES_SPARE = 2
+"""How many more machines than voters get a metaserver by an invitation."""
 ACCESSES_MAX = 4_096  # a lookup by name scans all machines
 """The maximum number of enrolled machines."""
 REVOCATIONS_MAX = 10_000

@@ -75,6 +75,20 @@ class MetaserverConfig(Config, frozen=True, kw_only=True):
     replicas: int = REPLICAS_DEFAULT
     """The replica count with which a new cluster is created, from 1 to 9. To change the count of an
     existing cluster, use ``tidefs cluster set``."""
+    raises_replicas: bool = False
+    """Whether the replica count of a new cluster rises with the number of machines, up to 3, until
+    ``tidefs cluster set`` gives one. It has no effect on an existing cluster."""
+    stays_single: bool = False
+    """Whether a new cluster with one metaserver retains one voter when it has spares, until
+    ``tidefs cluster add``. It has no effect on an existing cluster."""
+    join: list[str] = msgspec.field(default_factory=list)
+    """Addresses of the group's metaservers. A metaserver that is not a member yet offers itself
+    there as a spare. Empty: it waits for ``tidefs cluster add`` or ``replace``."""
+    promote_after: Duration = Duration(10_000)
+    """How long a spare must have kept up with the log before the leader gives it a vote."""
+    replace_after: Duration = Duration(3_600_000)
+    """How long a voter must be down, outside maintenance, before a spare takes over its vote. A new
+    leader begins the time again. 0 disables this."""
     log_level: str = "info"
     """The lowest severity that is logged: ``debug``, ``info``, ``warning`` or ``error``."""
     metrics: str = ""

@@ -32,6 +32,7 @@ from .replication.peers.addresses import MemberAddresses
 from .replication.peers.snapshot_receiver import SnapshotReceiver
 from .replication.peers.snapshot_sender import SnapshotSender
 from .replication.peers.transport import Transport
+from .replication.spare_offer import offer_as_spare
 from .replication.start import open_member
 from .replication.upgrade import upgrade
 from .service.admission import Admission
@@ -105,6 +106,7 @@ async def _run_member(
                 pid,
                 rebuilds,
                 nursery,
+                stopping,
             )
             nursery.start_soon(stores.watch.raise_when_lost)
             await node.start(listeners)
@@ -167,6 +169,7 @@ class _Node:
         pid: int,
         rebuilds: Rebuilds,
         nursery: trio.Nursery,
+        stopping: trio.Event,
     ) -> None:
         self.addresses = [listener.address for listener in listeners]
         self._config = config
@@ -221,9 +224,10 @@ class _Node:
             self._transport,
             receiver,
             self._view,
-            ports.clock,
+            ports,
             self._admission,
             monitor=self._monitor,
+            stopping=stopping,
         )
 
     async def start(self, listeners: Sequence[Listener]) -> None:
@@ -246,6 +250,8 @@ class _Node:
         if self._guard is not None and self._admission is not None:
             self._nursery.start_soon(self._guard.run)
             self._nursery.start_soon(self._admission.run)
+        if self._config.join:
+            self._nursery.start_soon(self._offer_as_spare)
         for listener in listeners:
             self._nursery.start_soon(self._serve, listener)
         network = self._ports.network
@@ -261,6 +267,17 @@ class _Node:
         while True:
             memory.learned(self._view.configuration())
             await self._router.wait_other_than(self._driver.core.configuration)
+
+    async def _offer_as_spare(self) -> None:
+        own = self._config.own_address
+        core = self._driver.core
+        await offer_as_spare(
+            self._ports,
+            self._identity,
+            own,
+            self._config.join,
+            lambda: bool(core.configuration.voters),
+        )
 
     async def wait_if_sole_voter(self) -> None:
         """If this member is the only voter, wait until it leads. It needs no election; only a full
@@ -307,7 +324,14 @@ class _Node:
             await upgrade(self._driver, number, self._config.session_lease)
             if not self._driver.is_upgrading:
                 began_ns = self._ports.clock.monotonic_ns()
-                term = Term(self._config, self._ports, self._driver, self._view, number)
+                term = Term(
+                    self._config,
+                    self._ports,
+                    self._driver,
+                    self._view,
+                    number,
+                    self._transport.peer,
+                )
                 await term.run(partial(self._begin_term, began_ns))
             await self._driver.wait_not_leading(number)
             await self._router.end_term()

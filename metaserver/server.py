@@ -24,6 +24,7 @@ from ..fs.process.process import (
     tune_memory,
     write_ready_file,
 )
+from ..fs.process.retirement import check_not_retired
 from ..fs.rpc.handshake import Identity
 from .config import MetaserverConfig
 from .node import run_node
@@ -104,6 +105,7 @@ async def _run_server(config_path: str) -> None:
     directory = config.data
     with locked(directory, METASERVER):
         ports = real_ports(directory)
+        check_not_retired(ports.disk, directory)
         access = None
         if config.identity:
             trusted = config.access or config.identity

@@ -31,6 +31,7 @@ from ..terminal.console import shell_word
 from ..terminal.exits import Exit, Failure
 from . import access, data_directories
 from .cluster_directory import (
+    JOINING_KEY,
     WRITING_BY_OTHERS,
     Echo,
     check_owner,
@@ -615,6 +616,9 @@ class Cluster:
         if member.role == METASERVER:
             values["replicas"] = self.file.replicas
             values["root_uid"], values["root_gid"] = os.geteuid(), os.getegid()
+            values["raises_replicas"] = self.file.raises_replicas
+            values["stays_single"] = self.file.stays_single
+            values["join"] = self.remote_addresses()
             values |= self.file.metaserver
         else:
             values["metaservers"] = self.metaserver_addresses()
@@ -666,6 +670,12 @@ def open_or_create(directory: Path, shape: Shape, address: str = "") -> tuple[Cl
     it was created."""
     if find_cluster(directory):
         return Cluster(directory, read(directory)), False
+    if local_paths.exists(directory / JOINING_KEY):
+        raise Failure(
+            Exit.FOREIGN,
+            f"{directory} is left from a `tidefs join` that did not finish: repeat that command, or"
+            " delete the directory",
+        )
     cluster = Cluster(directory, compose(shape, address))
     cluster.create()
     return cluster, True

@@ -13,6 +13,7 @@
     DIR/run/                the sockets and the owner's identity, or a link to their directory
     DIR/mounts/             the processes that use the cluster, see mount_refs.py
     DIR/keep                exists while the cluster runs because of `tidefs up`, see mount_refs.py
+    DIR/joining.key         this machine's key, until `tidefs join` has written cluster.toml
     DIR/new-ID/             the directory of a new metaserver, see data_directories.py
     DIR/removed-NAME/       the directory of a former member, preserved for inspection
 
@@ -43,6 +44,7 @@ from ..terminal.waits import report_wait
 
 CLUSTER_FILE = "cluster.toml"
 LOCK_FILE = "lock"
+JOINING_KEY = "joining.key"
 MEMBERS_LOCK_FILE = "lock.members"
 NEW_DIRECTORY = re.compile("new-[0-9a-f]{16}")
 """The directory of a metaserver that is not in the cluster yet."""
@@ -111,7 +113,10 @@ def find_cluster(directory: Path) -> bool:
 def _foreign_entries(directory: Path) -> list[str]:
     """Return the entries of the directory, except the leftovers of an interrupted cluster
     creation, and empty disks that are mounted for future members."""
+    if local_paths.exists(directory / JOINING_KEY):  # `tidefs join` has found none
+        return []
     ours = {ballast.BALLAST, LOCK_FILE, LOST_FOUND, temporary_path(CLUSTER_FILE)}
+    ours.add(temporary_path(JOINING_KEY))
     ours |= {
         entry.name for entry in directory.iterdir() if _is_prepared(entry, r"(meta|chunk)-\d+")
     }

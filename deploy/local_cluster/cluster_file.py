@@ -30,10 +30,10 @@ if TYPE_CHECKING:
 else:
     tomli_w = on_demand("tomli_w")
 
-FORMAT_VERSION = 4
-"""Version 2 adds multiple metaservers, version 3 secured clusters, and version 4 labels and
-clusters that span machines. The oldest version that can represent the cluster is written, so that
-earlier releases can open it."""
+FORMAT_VERSION = 5
+"""Version 2 adds multiple metaservers, version 3 secured clusters, version 4 labels and
+clusters that span machines, and version 5 whether counts were given. The oldest version that can
+represent the cluster is written."""
 CHUNKSERVERS_MAX = 64
 
 GIVEN = frozenset(
@@ -76,12 +76,17 @@ class ClusterFile(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     only."""
     elsewhere: list[str] = []
     """The addresses of remote metaservers, if this machine has joined another machine's cluster."""
+    raises_replicas: bool = False
+    stays_single: bool = False
+    """These two are the configuration keys of the same names, for the creation of the cluster."""
 
     def with_version(self) -> "ClusterFile":
         """Return a copy with the oldest format version that can represent it."""
         version = 3 if self.secured or self.address else 2
         if self.elsewhere or any(member.labels for member in self.members):
             version = 4
+        if self.raises_replicas or self.stays_single:
+            version = 5
         return msgspec.structs.replace(self, version=version)
 
     def of(self, role: str) -> list[Member]:
@@ -112,9 +117,11 @@ class Shape(NamedTuple):
     chunkservers: int
     replicas: int
     tcp: bool
+    raises_replicas: bool = False
+    stays_single: bool = False
 
 
-EMBEDDED = Shape(metaservers=1, chunkservers=1, replicas=1, tcp=False)
+EMBEDDED = Shape(metaservers=1, chunkservers=1, replicas=1, tcp=False, raises_replicas=True)
 """The cluster that `tidefs mount` creates in an empty directory."""
 
 
@@ -169,6 +176,8 @@ def compose(shape: Shape, address: str = "") -> ClusterFile:
         version=FORMAT_VERSION,
         cluster=_randomness.bytes(8).hex(),
         replicas=shape.replicas,
+        raises_replicas=shape.raises_replicas,
+        stays_single=shape.stays_single,
         members=members,
         address=plain_host(address),
     ).with_version()
@@ -212,7 +221,7 @@ def write(directory: Path, cluster: ClusterFile) -> None:
     values: dict[str, Any] = msgspec.to_builtins(cluster.with_version())
     if not (cluster.secured or cluster.address):
         del values["secured"], values["address"]
-    for key in ("elsewhere", METASERVER, CHUNKSERVER):
+    for key in ("elsewhere", "raises_replicas", "stays_single", METASERVER, CHUNKSERVER):
         if not values[key]:
             del values[key]
     # tomli_w would put short members into an inline array, but users edit them as tables.

@@ -21,6 +21,7 @@ from ..messages import (
     referrals,
     roles,
     snapshots,
+    steering,
     volumes,
 )
 from ..messages.base import Request
@@ -68,6 +69,7 @@ ADMINISTRATIVE_REQUESTS = frozenset(
         authority.ReplaceAuthority,
         authority.Readmit,
         raft.ChangeMembers,
+        steering.RetireMachine,
         raft.TransferLeadership,
         check.RepairState,
         chunkservers.DrainChunkservers,

@@ -36,6 +36,7 @@ from ..messages import (
     roles,
     snapshot_usage,
     snapshots,
+    steering,
     tails,
     trash,
     tree_size,
@@ -187,6 +188,7 @@ UNLIMITED_ONLY_REQUESTS = frozenset(
         maintenance.StartMaintenance,
         maintenance.StopMaintenance,
         replica_count.SetReplicaCount,
+        steering.ListPendingWork,
         disks.ListDisks,
         disks.ChangeDisk,
         referrals.LinkVolume,
@@ -223,6 +225,7 @@ OWNER_ONLY_REQUESTS = frozenset(
         authority.GetReplacement,
         authority.ReplaceAuthority,
         authority.Readmit,
+        steering.RetireMachine,
     }
 )
 """The requests that only the cluster's owner may send."""

@@ -55,8 +55,16 @@ def parse_token(text: str) -> Token:
     return Token(data[:SECRET_BYTES], data[SECRET_BYTES:])
 
 
-async def enrol(ports: Ports, addresses: Sequence[str], token: Token, keyring: Keyring) -> Enrolled:
-    """Obtain an identity from the cluster at these addresses, and store it in the keyring."""
+async def enrol(
+    ports: Ports,
+    addresses: Sequence[str],
+    token: Token,
+    keyring: Keyring,
+    host: str = "",
+    key: bytes = b"",
+) -> Enrolled:
+    """Obtain an identity from the cluster at these addresses, and store it in the keyring. ``host``
+    and ``key``: the name and the private key of a machine that joins with servers."""
     address, reply = await _request_from_any(
         ports, Credentials("", "", ""), addresses, GetAuthority()
     )
@@ -66,8 +74,8 @@ async def enrol(ports: Ports, addresses: Sequence[str], token: Token, keyring: K
             Code.WRONG_CLUSTER,
             f"this token does not belong to the cluster at {address}: check the address",
         )
-    key = new_key()
-    request = Enrol(token.secret, public_key_of(key))
+    key = key or new_key()
+    request = Enrol(token.secret, public_key_of(key), host)
     enrolled = await _request(ports, Credentials("", "", authority.decode()), address, request)
     keyring.store(enrolled, key, authority, addresses)
     return enrolled

@@ -23,6 +23,10 @@ class Access(Message):
 
     ``until_s``: the Unix time at which the access expires; 0: never. ``token``: the SHA-256 of the
     enrolment secret; empty once the machine is enrolled.
+
+    ``is_invitation``: the record is no machine's. Its token gives each machine that joins a record
+    of its own. ``receipt``: the SHA-256 of the public key of a machine that has joined, and that of
+    its token's secret.
     """
 
     number: int
@@ -34,6 +38,8 @@ class Access(Message):
     uid: int = ANY_USER
     groups: list[int] = msgspec.field(default_factory=list)
     servers: list[tuple[str, int]] = msgspec.field(default_factory=list)
+    is_invitation: bool = False
+    receipt: bytes = b""
 
     @property
     def is_limited(self) -> bool:
@@ -87,10 +93,15 @@ class AuthorityCertificate(Message):
 @method(0x0602)
 class Enrol(Request["Enrolled"]):
     """Redeem a token. ACCESS_DENIED: the token is used or unknown. ``public_key`` is in PEM; the
-    private key never leaves the machine."""
+    private key never leaves the machine.
+
+    ``host``: the host name of a machine that wants to run servers. INVALID if the token is of the
+    other kind. Such a machine may repeat the request with the same key.
+    """
 
     secret: bytes
     public_key: bytes
+    host: str = ""
 
 
 class Enrolled(Message):
@@ -106,6 +117,7 @@ class Enrolled(Message):
     """None: this field and the following ones are unknown."""
     groups: tuple[int, ...] = ()
     until_s: int = 0
+    name: str = ""
 
 
 class Identified(Message):

@@ -21,7 +21,7 @@ class Configuration(Message):
 
     voters: list[int]
     voters_before: list[int]
-    learners: list[int]  # they receive the log and have no vote (thesis, section 4.2.1)
+    learners: list[int]  # the spares: they have the log and no vote (thesis, section 4.2.1)
     places: list[ServerAddress]  # of all voters and learners
     removed: list[int]  # ids of former members, which never return
 
@@ -255,10 +255,13 @@ class ChangeMembers(Request[Done]):
     The reply is sent on completion, and a repetition is harmless. NOT_LEADER: only the leader
     serves the request. INVALID or UNAVAILABLE give the reason for a refusal: an even number of
     members, the last member, a former member, or no reachable majority of the new group.
+
+    ``add``: the members that are to vote. ``moved``: new addresses of members, voters or spares.
     """
 
     add: list[ServerAddress]
     remove: list[int]
+    moved: tuple[ServerAddress, ...] = ()
 
 
 @method(0x0423)

@@ -228,12 +228,12 @@ class Driver:
         """
         await self._call(lambda now_ns: self.core.change_members(voters, learners, places, now_ns))
         term = self.core.term
-        await self.until(lambda: self._is_settled() or self.core.term != term or not self.leads())
+        await self.until(lambda: self.is_settled() or self.core.term != term or not self.leads())
         now = self.core.configuration
-        if not self._is_settled() or sorted(now.voters) != sorted(voters):
+        if not self.is_settled() or sorted(now.voters) != sorted(voters):
             raise self._loop.not_leader()
 
-    def _is_settled(self) -> bool:
+    def is_settled(self) -> bool:
         """Whether no membership change is in progress."""
         return (
             not self.core.configuration.voters_before

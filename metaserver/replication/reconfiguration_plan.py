@@ -30,16 +30,20 @@ class MembershipPlan(NamedTuple):
 
 
 def plan_change(
-    now: Configuration, add: Sequence[ServerAddress], remove: Sequence[int]
+    now: Configuration,
+    add: Sequence[ServerAddress],
+    remove: Sequence[int],
+    moved: Sequence[ServerAddress] = (),
 ) -> MembershipPlan | None:
     """The membership after changing ``now``, which must not be joint; None if nothing changes.
 
     Raises INVALID with the reason.
     """
     _check_request(add, remove)
+    _check_request(moved, ())
     adding = [member.server for member in add]
     _check_ids(now, adding, remove)
-    places = {member.server: member for member in [*now.places, *add]}
+    places = {member.server: member for member in [*now.places, *moved, *add]}
     voters = [voter for voter in now.voters if voter not in remove]
     voters += [server for server in adding if server not in voters]
     learners = [

@@ -30,13 +30,14 @@ from ...fs.messages.base import Request
 from ...fs.messages.hello import CLIENT
 from ...fs.ports import Ports
 from ...fs.ports.network import Principal
+from ...fs.replicated_limits import ACCESS_NAME_MAX
 from ...fs.rpc.peer import Handler, Incoming
 from ...fs.tls.certificates import Authority, check_public_key, examine, issue
 from ..config import MetaserverConfig
 from ..replication.driver import Driver, perform_with_retry
 from ..replication.peers.transport import Transport
-from ..state.entries import RecordKey, SecureCluster, UseToken
-from ..state.operations.access import check_no_replacement
+from ..state.entries import Joiner, RecordKey, SecureCluster, UseToken
+from ..state.operations.access import NUMBER_END, check_no_replacement
 from .renewals import Renewals
 from .replacement import AuthorityReplacement, trust_in
 
@@ -61,6 +62,7 @@ class Admission:
         self._driver = driver
         self._transport = transport
         self._files = files
+        self._randomness = ports.randomness
 
     def handlers(self) -> dict[type[Request[Any]], Handler]:
         """The requests that any member passes to this class."""
@@ -130,7 +132,9 @@ class Admission:
     async def _enrol(self, request: Enrol) -> Enrolled:
         authority = self._authority()
         check_public_key(request.public_key)  # before the token is used up
-        access = await self._driver.perform(UseToken(sha256(request.secret).digest()))
+        access = await self._driver.perform(
+            UseToken(sha256(request.secret).digest(), self._joiner(request))
+        )
         assert isinstance(access, Access)
         principal = Principal(self._cluster, CLIENT, access.number)
         log.info("%s has received an identity", access.name)
@@ -145,7 +149,14 @@ class Admission:
             access.uid,
             tuple(access.groups),
             access.until_s,
+            access.name,
         )
+
+    def _joiner(self, request: Enrol) -> Joiner | None:
+        if not request.host:
+            return None
+        numbers = [1 + self._randomness.below(NUMBER_END - 1) for _ in range(3)]
+        return Joiner(request.host[:ACCESS_NAME_MAX], sha256(request.public_key).digest(), *numbers)
 
     async def _identify(self, incoming: Incoming) -> None:
         """Answer an ``Identify``."""

@@ -39,6 +39,7 @@ from ..state.effects import (
     LocksRevoked,
     MovesChanged,
     Orphaned,
+    ServerAdmitted,
     SessionEnded,
     SessionSilenced,
     SessionStarted,
@@ -62,6 +63,7 @@ from .size_propagation import propagate_sizes
 from .snapshot_schedule import SnapshotScheduler
 from .snapshots import SnapshotCreator
 from .state_check import Corrections
+from .steering import MemberLink, Steering
 from .tail_recovery import TailRecovery
 from .trash_purger import TrashPurger
 from .volume_removal import VolumeRemover
@@ -77,7 +79,13 @@ class Leader:
     """
 
     def __init__(
-        self, config: MetaserverConfig, ports: Ports, driver: Driver, view: MemberView, term: int
+        self,
+        config: MetaserverConfig,
+        ports: Ports,
+        driver: Driver,
+        view: MemberView,
+        term: int,
+        link_to: MemberLink,
     ) -> None:
         self.config = config
         self.ports = ports
@@ -116,6 +124,7 @@ class Leader:
         self.reverted_servers = self.chunks.reverted
         self.tails = TailRecovery(driver, gate, self.sessions, self.coherence, self.chunks)
         self.windows = MaintenanceWindows(state, driver, clock, self.chunks)
+        self.steering = Steering(config, ports.clock, driver, self.chunks, self.windows, link_to)
         self.capabilities = Capabilities(
             state, self.chunks.connections, ports.clock, ports.randomness
         )
@@ -193,6 +202,7 @@ class Leader:
             nursery.start_soon(self.coordinator.run)
             nursery.start_soon(self.participant.run)
             self.feeds.maintain_in(nursery)
+            self.steering.run_in(nursery)
             self.clone_remains.remove_in(nursery)
 
     async def _recover_tails(self, tails: list[TailRecord]) -> None:
@@ -230,6 +240,9 @@ class Leader:
                 self.silence.access_changed()
             elif isinstance(effect, ChunkserversChanged):
                 self.chunks.servers_changed()
+                self.steering.wake()
+            elif isinstance(effect, ServerAdmitted):
+                self.steering.wake()
             else:
                 self._follow_volume(effect)
 
@@ -294,4 +307,6 @@ def _format_cluster(config: MetaserverConfig) -> FormatCluster:
         root_mode=config.root_mode,
         root_uid=config.root_uid,
         root_gid=config.root_gid,
+        raises_replicas=config.raises_replicas,
+        stays_single=config.stays_single,
     )

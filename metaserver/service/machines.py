@@ -42,10 +42,10 @@ def assign_seats(
     enrolled = {server: access for access in accesses for _, server in access.servers}
     networks: dict[str, set[str]] = {}
     for _, address in servers:
-        networks.setdefault(address.host, set()).update(_network_host(address))
+        networks.setdefault(address.host, set()).update(network_host(address))
     found = {}
     for role, address in servers:
-        own = _network_host(address)
+        own = network_host(address)
         is_named = address.host and len(networks[address.host]) <= 1
         site = address.host if is_named or not own else own[0]
         access = enrolled.get(address.server)
@@ -54,7 +54,7 @@ def assign_seats(
     return found
 
 
-def _network_host(server: ServerAddress) -> list[str]:
+def network_host(server: ServerAddress) -> list[str]:
     """The host of the first TCP address, if there is one."""
     tcp = [address for address in server.addresses if address.startswith("tcp:")]
     return [address.removeprefix("tcp:").rpartition(":")[0].strip("[]") for address in tcp[:1]]

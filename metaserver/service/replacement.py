@@ -84,18 +84,9 @@ class AuthorityReplacement:
             raise TideError(
                 Code.IN_USE, "the machines or their keys have changed meanwhile: repeat the command"
             )
-        known = [holder for holder in found.holders if holder.key]
-        if not self._is_majority({holder.number for holder in known if holder.role == METASERVER}):
-            raise TideError(
-                Code.IN_USE, "the keys of most metaservers are not recorded yet: repeat the command"
-            )
-        records = [
-            KeyRecord(holder.role, holder.number, holder.key, b"", holder.origin)
-            for holder in known
-        ]
-        members = members_of(self._driver.core.configuration)
-        await self._driver.perform(BeginReplacement(records, members, request.force))
-        log.info("replacing the certificate authority, for %d identities", len(records))
+        entry = _beginning(self._driver.core.configuration, found, force=request.force)
+        await self._driver.perform(entry)
+        log.info("replacing the certificate authority, for %d identities", len(entry.records))
 
     async def readmit(self, incoming: Incoming) -> None:
         """Answer a ``Readmit``."""
@@ -172,7 +163,7 @@ class AuthorityReplacement:
             if not holder.is_current or (holder.role == METASERVER and holder.number not in reached)
         ]
         ready = reached - {holder.number for holder in behind if holder.role == METASERVER}
-        if behind and not (is_overdue and self._is_majority(ready)):
+        if behind and not (is_overdue and _is_majority(self._driver.core.configuration, ready)):
             return
         await self._driver.perform(self._next(found))
         without = f" without {machines_of(behind)}" if behind else ""
@@ -188,9 +179,28 @@ class AuthorityReplacement:
         signature = sign(old[1], succession_statement(new.certificate))
         return AdvanceReplacement(found.phase, new.certificate, new.key, signature)
 
-    def _is_majority(self, servers: set[int]) -> bool:
-        voters = self._driver.core.configuration.voters
-        return 2 * len(servers.intersection(voters)) > len(voters)
+
+def forced_replacement(driver: Driver) -> BeginReplacement:
+    """The entry that begins a replacement for all recorded keys, and waits for no machine."""
+    group = driver.core.configuration
+    now_s = driver.group_clock.wall_ns() // 10**9
+    return _beginning(group, replacement_in(driver.state, group, now_s, b""), force=True)
+
+
+def _beginning(group: Configuration, found: Replacement, *, force: bool) -> BeginReplacement:
+    known = [holder for holder in found.holders if holder.key]
+    if not _is_majority(group, {holder.number for holder in known if holder.role == METASERVER}):
+        raise TideError(
+            Code.IN_USE, "the keys of most metaservers are not recorded yet: repeat the command"
+        )
+    records = [
+        KeyRecord(holder.role, holder.number, holder.key, b"", holder.origin) for holder in known
+    ]
+    return BeginReplacement(records, members_of(group), force)
+
+
+def _is_majority(group: Configuration, servers: set[int]) -> bool:
+    return 2 * len(servers.intersection(group.voters)) > len(group.voters)
 
 
 NAMED_MAX = 8

@@ -43,6 +43,7 @@ from ...fs.messages.prefetch import GetLayouts, ReadTree
 from ...fs.messages.quotas import ListQuotas
 from ...fs.messages.replica_count import SetReplicaCount
 from ...fs.messages.snapshots import CreateSnapshot
+from ...fs.messages.steering import ListPendingWork, RetireMachine
 from ...fs.messages.volume_losses import PreviewRemoval, PreviewSettings
 from ...fs.messages.volumes import Volumes
 from ...fs.rpc.peer import Incoming, Peer
@@ -60,10 +61,12 @@ from .clone_rights import CloneRights
 from .cluster_status import answer_space, status
 from .compound import Execution, parse
 from .file_requests import FileRequests
+from .goal_requests import retire
 from .leader import Leader
 from .maintenance_mode import MaintenanceMode
 from .mutations import RETRIED, Check
 from .own_trash import is_in_virtual_trash, redirected
+from .pending_work import pending_work
 from .prefetch import Prefetches
 from .replica_count import set_replica_count
 from .replica_requests import ReplicaRequests
@@ -452,6 +455,8 @@ def _administration_handlers(leader: Leader, clients: ClientAdministration) -> H
         StartMaintenance: lambda request, caller: maintenance.start(request),
         StopMaintenance: lambda request, caller: maintenance.stop(request),
         SetReplicaCount: lambda request, caller: set_replica_count(leader, request),
+        RetireMachine: lambda request, caller: _awaited(retire(leader, request)),
+        ListPendingWork: lambda request, caller: Answer(pending_work(leader)),
         ListDisks: lambda request, caller: disks.list_all(request),
         ChangeDisk: lambda request, caller: disks.change(request, caller.peer.principal),
     }

@@ -41,11 +41,14 @@ from ...fs.messages.recovery import (
     RecordBackup,
     ReleaseBackup,
 )
-from ...fs.ports.clock import Clock
+from ...fs.messages.steering import Dismiss, OfferSpare
+from ...fs.ports import Ports
+from ...fs.process.retirement import mark_retired
 from ...fs.rpc.peer import Incoming, Peer
 from ..raft.contract import Role
 from ..replication.driver import Driver
 from ..replication.fencing import Fencing
+from ..replication.leadership_transfer import transfer_leadership
 from ..replication.peers.snapshot_receiver import SnapshotReceiver
 from ..replication.peers.transport import Transport
 from ..replication.reconfiguration_plan import name_of
@@ -53,6 +56,7 @@ from ..replication.upgrade import upgrade_progress
 from ..state.read_requests import READS
 from .admission import Admission
 from .backups import Backups
+from .goal_requests import change_members, take_offer
 from .member_status import MemberView
 from .monitoring.monitor import Monitor
 from .state_check import StateChecks
@@ -73,17 +77,21 @@ class Router:
         transport: Transport,
         receiver: SnapshotReceiver,
         view: MemberView,
-        clock: Clock,
+        ports: Ports,
         admission: Admission | None = None,
         *,
         monitor: Monitor,
+        stopping: trio.Event,
     ) -> None:
         self._driver = driver
         self._transport = transport
         self._view = view
+        self._clock = ports.clock
+        self._disk = ports.disk
+        self._stopping = stopping
         self._monitor = monitor
         self._meter = monitor.requests
-        self._audit = Audit(clock)
+        self._audit = Audit(ports.clock)
         self.state_checks = StateChecks(driver)
         self.backups = Backups(driver)
         self.fencing = Fencing(driver, transport, view.server)
@@ -109,6 +117,8 @@ class Router:
             OfferSnapshot: receiver.handle,
             SnapshotPiece: receiver.handle,
             ChangeMembers: self._change_members,
+            OfferSpare: self._take_offer,
+            Dismiss: self._dismiss,
             TransferLeadership: self._transfer,
             CheckState: self._check_state,
             RepairState: self._repair_state,
@@ -194,7 +204,7 @@ class Router:
         """Transfer the leadership, if this member leads and another can take over."""
         if self._term is not None:
             with suppress(TideError):
-                await self._term.reconfiguration.transfer(0)
+                await transfer_leadership(self._driver, self._clock, 0)
 
     def opened(self, peer: Peer) -> None:
         """Register a new connection. Called by the RPC shell."""
@@ -263,6 +273,17 @@ class Router:
         self.fencing.check_greeting(incoming.peer)
         self._transport.greeted(incoming)
 
+    async def _dismiss(self, incoming: Incoming) -> None:
+        core = self._driver.core
+        remote = incoming.peer.remote
+        if (remote.role, remote.server) != (METASERVER, core.leader):
+            raise TideError(Code.WRONG_ROLE, "only the leader dismisses a member")
+        if self._view.server in (*core.configuration.voters, *core.configuration.voters_before):
+            raise TideError(Code.BUSY, f"{name_of(self._view.server)} still has a vote")
+        await mark_retired(self._disk)
+        incoming.reply(Done())
+        self._stopping.set()
+
     def _get_member(self, incoming: Incoming) -> None:
         incoming.reply(self._view.status())
 
@@ -295,8 +316,13 @@ class Router:
         assert isinstance(incoming.request, ChangeMembers)
         term = self._leading()
         return term.during(
-            _done(incoming, term.reconfiguration.change(incoming.request, incoming.peer))
+            _done(incoming, change_members(term.leader, incoming.request, incoming.peer))
         )
+
+    def _take_offer(self, incoming: Incoming) -> None:
+        assert isinstance(incoming.request, OfferSpare)
+        take_offer(self._leading().leader, incoming.request, incoming.peer)
+        incoming.reply(Done())
 
     def _get_activity(self, incoming: Incoming) -> Awaitable[None]:
         term = self._leading()
@@ -315,10 +341,10 @@ class Router:
     async def _transfer(self, incoming: Incoming) -> None:
         """Transfer the leadership. This runs outside the term's scope, because it ends the term."""
         assert isinstance(incoming.request, TransferLeadership)
-        term = self._leading()
+        self._leading()
         self._handing_over += 1
         try:
-            await term.reconfiguration.transfer(incoming.request.server)
+            await transfer_leadership(self._driver, self._clock, incoming.request.server)
             incoming.reply(Done())
         finally:
             self._handing_over -= 1

@@ -14,11 +14,11 @@ from ...fs.flight_recorder import NO_INODE, recorder
 from ...fs.ports import Ports
 from ..config import MetaserverConfig
 from ..replication.driver import Driver
-from ..replication.reconfiguration import Reconfiguration
 from .leader import Leader
 from .member_status import MemberView
 from .requests import Service
 from .server_list import live_addresses
+from .steering import MemberLink
 
 T = TypeVar("T")
 
@@ -34,14 +34,14 @@ class Term:
         driver: Driver,
         view: MemberView,
         number: int,
+        link_to: MemberLink,
     ) -> None:
         recorder.record(NO_INODE, "leadership began", term=number)
         self.number = number
         self._driver = driver
-        self.leader = Leader(config, ports, driver, view, number)
+        self.leader = Leader(config, ports, driver, view, number, link_to)
         self.service = Service(self.leader)
         self.corrections = self.leader.corrections
-        self.reconfiguration = Reconfiguration(driver, ports.clock, config.server)
         self._requests: dict[trio.CancelScope, None] = {}  # in order of arrival
         self._over = False
 

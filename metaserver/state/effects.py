@@ -94,6 +94,10 @@ class ChunkserversChanged(NamedTuple):
     """Chunkservers are to be drained, or were removed permanently."""
 
 
+class ServerAdmitted(NamedTuple):
+    """A chunkserver is new, or has new addresses."""
+
+
 class FeedGrown(NamedTuple):
     """The change feed of this volume has new events."""
 
@@ -128,6 +132,7 @@ Effect: TypeAlias = (
     | LocksGranted
     | AccessChanged
     | ChunkserversChanged
+    | ServerAdmitted
     | FeedGrown
     | FeedsChanged
     | MovesChanged

@@ -11,6 +11,7 @@ from ...fs.messages.meta import Change, SessionOpened
 from ...fs.messages.raft import Configuration
 from ...fs.messages.tails import KeptTail
 from ...fs.messages.volumes import VolumeState
+from .tables.goal import Goal
 
 
 class LogEntry(Message):
@@ -58,6 +59,8 @@ class FormatCluster(Request[Done]):
     root_mode: int
     root_uid: int
     root_gid: int
+    raises_replicas: bool = False
+    stays_single: bool = False
 
 
 @method(0x0301)
@@ -267,11 +270,40 @@ class SecureCluster(Request[Done]):
     key: bytes
 
 
+class Joiner(Message):
+    """A machine that joins. ``key``: the SHA-256 of its public key. The numbers are random, and are
+    used if the token is an invitation."""
+
+    host: str
+    key: bytes
+    access: int
+    metaserver: int
+    chunkserver: int
+
+
 @method(0x030E)
 class UseToken(Request[Access]):
-    """Redeem the token with this SHA-256. ACCESS_DENIED if no such token is valid."""
+    """Redeem the token with this SHA-256. ACCESS_DENIED if no such token is valid.
+
+    ``joiner``: the machine wants to run servers. Then a repetition has the same reply.
+    """
 
     token: bytes
+    joiner: Joiner | None = None
+
+
+@method(0x03C1)
+class SetGoal(Request[Done]):
+    """Replace the goal."""
+
+    goal: Goal
+
+
+@method(0x03C2)
+class RaiseReplicaCount(Request[Done]):
+    """Raise the replica count of the cluster, unless an administrator has chosen one."""
+
+    replicas: int
 
 
 @method(0x03C0)

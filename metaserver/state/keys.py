@@ -52,6 +52,8 @@ The keys that begin with a byte outside ASCII:
 | 0x9c volume                     | nothing: all its snapshots are to be removed        |
 | 0xa4                            | nothing: an administrator has set the replica count |
 | 0xa5                            | (server, remaining ms) of each maintenance window   |
+| 0xa6                            | Goal: see ``tables/goal.py``                        |
+| 0xa7                            | nothing: no replica count was given at the creation |
 | 0xa8                            | RecoveryRecord: see ``tables/recovery.py``          |
 | 0xa9                            | wall-clock time of the last backup, in nanoseconds  |
 | 0xad                            | the numbers of revoked accesses, the oldest first   |
@@ -149,6 +151,8 @@ ENDING_SNAPSHOTS = b"\x9c"
 
 REPLICA_COUNT_CHOSEN = b"\xa4"
 MAINTENANCE = b"\xa5"
+GOAL = b"\xa6"
+REPLICA_COUNT_AUTOMATIC = b"\xa7"
 RECOVERY = b"\xa8"
 LAST_BACKUP = b"\xa9"
 REVOKED = b"\xad"

@@ -10,6 +10,8 @@ from collections.abc import Callable, Sequence
 from itertools import islice
 from typing import Any, NamedTuple
 
+from msgspec.structs import replace
+
 from ...fs.codec import pack, unpack
 from ...fs.errors import Code, TideError
 from ...fs.ids import version_of
@@ -25,6 +27,7 @@ from .machine import State
 from .operations.access import SUCCESSIONS_MAX
 from .tables.accesses import ROLES, Rotation
 from .tables.catalog import Tables
+from .tables.goal import goal_in, put_goal
 from .tables.inode import Inode
 from .tables.recovery import RecoveryRecord
 from .tables.trash_records import TrashDirectory
@@ -218,6 +221,7 @@ def _replace_group(state: State, founding: Founding, term: int) -> None:
         if address.server != own.server:
             places.setdefault(address.server, address)
     removed = sorted({*places, *(group.removed if group else ())} - {own.server})
+    put_goal(tables.kv, replace(goal_in(tables.kv), change=None))
     tables.servers.put_group(Configuration([own.server], [], [], [own], removed))
     fenced = list(places.values())[:FENCED_MAX]
     first_handle = state.totals.next_handle

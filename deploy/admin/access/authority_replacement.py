@@ -2,6 +2,7 @@
 
 from collections.abc import Awaitable, Callable
 from pathlib import Path
+from typing import TypeVar
 
 import trio
 
@@ -18,6 +19,8 @@ from ..leader.session import Session
 from ..leader.target import Target
 from ..tasks import background
 from .enrolment import with_leader
+
+T = TypeVar("T")
 
 POLL_S = 0.25
 QUIET_S = 3.0
@@ -67,7 +70,7 @@ def survey(target: Target, *, force: bool) -> Replacement:
                 return found
             await waiting.pause(unknown)
 
-    return _run(target, work)
+    return run_renewing(target, work)
 
 
 def finish(target: Target, before: Replacement, approved: bytes, *, force: bool) -> Replacement:
@@ -99,7 +102,7 @@ def finish(target: Target, before: Replacement, approved: bytes, *, force: bool)
                 return found
             await waiting.pause(behind)
 
-    return _run(target, work)
+    return run_renewing(target, work)
 
 
 def _remedy(*, force: bool) -> str:
@@ -130,11 +133,11 @@ class _Waiting:
         await trio.sleep(POLL_S)
 
 
-def _run(target: Target, work: Callable[[Session, bytes], Awaitable[Replacement]]) -> Replacement:
+def run_renewing(target: Target, work: Callable[[Session, bytes], Awaitable[T]]) -> T:
     """Run ``work`` while renewing this command's identity. ``work`` receives the key id of the
     command if the command is an owner of the cluster."""
 
-    async def renewing(session: Session) -> Replacement:
+    async def renewing(session: Session) -> T:
         owner = _owner_key(target)
         async with background() as nursery:
             nursery.start_soon(session.network.keep_renewed, target.metaserver_addresses())

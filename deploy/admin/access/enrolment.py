@@ -20,6 +20,7 @@ from ....fs.access.tokens import SECRET_BYTES, new_token
 from ....fs.addresses import ip_host
 from ....fs.escapes import on_one_line
 from ....fs.messages.access import ANY_USER, Access, AddAccess, ListAccess
+from ....fs.messages.chunkservers import ChunkserverState, ListChunkservers
 from ....fs.messages.hello import CHUNKSERVER, METASERVER
 from ....fs.messages.raft import ChangeMembers, GetMember, MemberStatus
 from ....fs.messages.volumes import ListVolumes
@@ -147,13 +148,9 @@ async def authorise(session: Session, target: Target, access: Access) -> str:
     """
     cluster = target.cluster
     if cluster is not None:
-        voters = (await session.call(GetMember())).configuration.voters
-        own = [
-            cluster.address_of(member)
-            for member in cluster.file.confirmed()
-            if member.server in voters
-        ]
-        await session.call(ChangeMembers(own, []))
+        own = tuple(map(cluster.address_of, cluster.file.of(METASERVER)))
+        await session.call(ChangeMembers([], [], own))
+    await _check_not_serving(session, target, access.name)
     secret = RealRandomness().bytes(SECRET_BYTES)
     token = sha256(secret).digest()
     warning = await widening_warning(session, target.name, access)
@@ -162,6 +159,22 @@ async def authorise(session: Session, target: Target, access: Access) -> str:
         echo(warning)
     source = _source_of(await session.call(GetMember()), target)
     return f"{new_token(secret, authority_of(target).encode())}@{source}"
+
+
+async def _check_not_serving(session: Session, target: Target, name: str) -> None:
+    """A new token revokes the access of the same name, and would cut off its chunkservers."""
+    listed = (await session.call(ListAccess())).accesses
+    own = {server for record in listed if record.name == name for _, server in record.servers}
+    if own and any(
+        chunkserver.server in own and chunkserver.state != ChunkserverState.DOWN
+        for chunkserver in (await session.call(ListChunkservers())).servers
+    ):
+        raise Failure(
+            Exit.BUSY,
+            f"{name} has joined, and its chunkserver is running. To add servers there, choose"
+            " another name, and join with a second directory. To remove the machine, run `tidefs"
+            f" retire {shell_word(target.name)} {name}`",
+        )
 
 
 async def lost_members(session: Session, name: str) -> list[int]:

@@ -1,5 +1,6 @@
 """Enrols this machine, as a client or with servers, from an invitation ``TOKEN@host:port``."""
 
+import os
 import re
 import socket
 from collections.abc import Sequence
@@ -7,17 +8,21 @@ from pathlib import Path
 
 import trio
 
+from ....fs import local_paths
 from ....fs.access.keyring import Keyring, keyring_directory
-from ....fs.access.tokens import Token, enrol, parse_token
+from ....fs.access.tokens import Token, enrol, new_token, parse_token
 from ....fs.covered_directory import shown
-from ....fs.errors import TideError
+from ....fs.errors import Code, TideError
 from ....fs.messages.access import Enrolled
 from ....fs.messages.hello import CHUNKSERVER, METASERVER
 from ....fs.ports.real import real_ports
+from ....fs.ports.replace_file import replace_file_blocking
+from ....fs.tls.certificates import new_key
 from ...local_cluster import access, data_directories
 from ...local_cluster.cluster import Cluster
+from ...local_cluster.cluster_directory import JOINING_KEY, os_failures
 from ...local_cluster.cluster_file import compose_joined, write
-from ...terminal.console import echo
+from ...terminal.console import echo, shell_word
 from ...terminal.exits import Exit, Failure, failure_of
 from ..leader.sources import Source, unwrapped
 
@@ -56,16 +61,19 @@ def join(token: Token, source: Source) -> None:
 
 def join_servers(token: Token, addresses: Sequence[str], directory: Path, host: str) -> Cluster:
     """Exchange a server token for an identity, and set up the servers in the empty ``directory``.
-    The servers are not started.
+    The servers are not started. The key is stored first, so that a repetition gets the same
+    identity, also for a token that admits only one machine.
 
     ``host``: the address at which other machines reach this one; empty: the local address of the
     route to the metaservers.
     """
-    enrolled = _enrol(addresses, token, directory / access.ACCESS)
-    if not enrolled.servers:
-        raise Failure(
-            Exit.USAGE, "this token is for `tidefs mount`; `tidefs invite` gives one for servers"
-        )
+    key_file = directory / JOINING_KEY
+    with os_failures(directory):
+        if not local_paths.exists(key_file):
+            replace_file_blocking(key_file, new_key())
+        key = key_file.read_bytes()
+    enrolled = _enrol(addresses, token, directory / access.ACCESS, os.uname().nodename, key)
+    data_directories.remove_unused(directory, [])
     file = compose_joined(
         enrolled.cluster,
         enrolled.servers,
@@ -78,13 +86,29 @@ def join_servers(token: Token, addresses: Sequence[str], directory: Path, host: 
     data_directories.format_new_chunkservers(directory, enrolled.cluster, file.of(CHUNKSERVER))
     write(directory, file)
     data_directories.rename_new(directory, file.members)
+    key_file.unlink()
     return Cluster(directory, file)
 
 
-def _enrol(addresses: Sequence[str], token: Token, directory: Path) -> Enrolled:
+def check_same_cluster(cluster: Cluster, token: Token) -> None:
+    """Failure(USAGE) unless the directory has joined the cluster of the token."""
+    authority = access.authority(cluster.directory).encode()
+    if not (cluster.file.elsewhere and authority and new_token(token.secret, authority) == token):
+        raise Failure(
+            Exit.USAGE,
+            f"{cluster.directory} has servers already: `tidefs up {shell_word(cluster.directory)}`"
+            " starts them. To join with this token, give a new directory",
+        )
+
+
+def _enrol(
+    addresses: Sequence[str], token: Token, directory: Path, host: str = "", key: bytes = b""
+) -> Enrolled:
     try:
-        return trio.run(enrol, real_ports(), addresses, token, Keyring(directory))
+        return trio.run(enrol, real_ports(), addresses, token, Keyring(directory), host, key)
     except TideError as error:
+        if error.code is Code.INVALID:
+            raise Failure(Exit.USAGE, error.detail) from None
         raise failure_of(error) from None
 
 

@@ -1,8 +1,8 @@
 """Adds, removes and replaces metaservers, and transfers the leadership, while the cluster is in
 use.
 
-The operation log determines the membership. The local steps before and after that decision
-(directories, processes, ``cluster.toml``) may be interrupted; repeating the command completes them.
+The leader records the requested change, and completes it even if the command ends. The local steps
+before and after it (directories, processes, ``cluster.toml``) are completed by a repetition.
 All arguments are validated before anything is created, and again by the leader.
 
 Each operation returns the messages that describe its result.
@@ -41,6 +41,7 @@ from ..leader.server_names import short_name
 from ..leader.sources import parse_addresses
 from ..leader.target import Target
 from ..progress import ProgressLines
+from .machines import wait_joined
 
 PROGRESS_EVERY_MS = 2_000
 
@@ -57,11 +58,15 @@ def configuration_of(view: GroupView) -> Configuration:
 
 
 def change_members(
-    target: Target, add: Sequence[ServerAddress], leave: Sequence[int], timeout_ms: int
+    target: Target,
+    add: Sequence[ServerAddress],
+    leave: Sequence[int],
+    timeout_ms: int,
+    moved: Sequence[ServerAddress] = (),
 ) -> None:
     """Change the members, and print the progress. TideError has the reason of a refusal."""
     new = [server_address.server for server_address in add]
-    _call_leader(target, ChangeMembers(list(add), list(leave)), timeout_ms, new)
+    _call_leader(target, ChangeMembers(list(add), list(leave), tuple(moved)), timeout_ms, new)
 
 
 def transfer_leadership(target: Target, server: int, timeout_ms: int) -> None:
@@ -104,21 +109,22 @@ def _lag(target: Target, new: Sequence[int], view: GroupView) -> str:
 
 
 def identify_servers(target: Target, view: GroupView, texts: Sequence[str]) -> list[ServerAddress]:
-    """Identify the metaservers at the given addresses. Each text lists the addresses of one server,
-    separated by commas.
+    """Identify the metaservers at the given addresses. A text may list several, separated by
+    commas, of one server or of several.
 
     Failure(USAGE) for a server that is neither waiting to join nor a member of this group.
     """
-    wanted = [parse_addresses(text) for text in texts]
+    wanted = [address for text in texts for address in parse_addresses(text)]
 
     async def work(client: RpcClient) -> list[MemberStatus]:
-        return [await client.call(addresses, GetMember()) for addresses in wanted]
+        return [await client.call([address], GetMember()) for address in wanted]
 
     assert view.leader is not None
     assert view.leader.status is not None
     now = configuration_of(view)
-    found = []
-    for status, addresses in zip(
+    found = {member.server: member for member in now.places}
+    asked: dict[int, list[str]] = {}
+    for status, address in zip(
         run_with_client(
             target.connection_settings._replace(cluster=view.leader.status.cluster), work
         ),
@@ -128,11 +134,13 @@ def identify_servers(target: Target, view: GroupView, texts: Sequence[str]) -> l
         if status.role != JOINING and status.server not in [*now.voters, *now.learners]:
             raise Failure(
                 Exit.USAGE,
-                f"{addresses[0]} is not waiting to join a group: format its data directory with"
+                f"{address} is not waiting to join a group: format its data directory with"
                 " `tidefs metaserver --format --join`",
             )
-        found.append(ServerAddress(status.server, status.host, addresses))
-    return found
+        own = asked.setdefault(status.server, [])  # filled by later addresses too
+        own.append(address)
+        found.setdefault(status.server, ServerAddress(status.server, status.host, own))
+    return [found[server] for server in asked]
 
 
 def current_members(now: Configuration, servers: Iterable[int]) -> list[int]:
@@ -227,8 +235,7 @@ def add_running(target: Target, addresses: Sequence[str], timeout_ms: int) -> li
 
 
 def prepare(target: Target, cluster: Cluster) -> list[str]:
-    """Start a metaserver that waits to join the group. The directories of former members are
-    renamed."""
+    """Start a metaserver that becomes a spare. The directories of former members are renamed."""
     with locked(cluster.directory, echo, MEMBERS_LOCK_FILE):
         now = configuration_of(wait_leader(target))
         with locked(cluster.directory, echo):
@@ -248,22 +255,23 @@ def prepare(target: Target, cluster: Cluster) -> list[str]:
     done = [
         f"the old directory of {name} is kept as {path}" for name, path in retired.items() if path
     ]
-    return [*done, how_to_add(cluster, new)]
+    wait_joined(target, cluster)
+    return [*done, describe_new(target, cluster, new)]
 
 
-def how_to_add(cluster: Cluster, member: Member) -> str:
-    """Return instructions for making a waiting metaserver a member."""
+def describe_new(target: Target, cluster: Cluster, member: Member) -> str:
+    """Say whether a new metaserver votes, and else when it will."""
+    where = cluster.addresses(member)[-1].removeprefix("tcp:")
+    voters = configuration_of(wait_leader(target)).voters
+    if member.server in voters:
+        return f"its metaserver at {where} is one of {count(len(voters), 'voter')}"
+    spare = f"its metaserver at {where} is a spare"
     if member.replaces:
         return (
-            "its metaserver waits to replace the lost one:"
-            f"\n  tidefs cluster replace {cluster.directory} {member.name}"
+            f"{spare}, and waits to replace the lost one:"
+            f"\n  tidefs cluster replace {shell_word(cluster.directory)} {member.name}"
         )
-    where = f"{cluster.file.address}:{member.port}"
-    return (
-        "its metaserver waits to become a member. Their number must be odd, so add two at once:"
-        f"\n  tidefs cluster add {cluster.directory} --address {where} --address OTHER:PORT"
-        f"\nor let it replace a member:\n  tidefs cluster replace {cluster.directory} HOST"
-    )
+    return f"{spare}: it has all metadata, and gets a vote when the cluster needs one"
 
 
 def remove(target: Target, selectors: Sequence[str], timeout_ms: int, *, yes: bool) -> list[str]:
@@ -332,7 +340,9 @@ def replace_running(target: Target, selector: str, address: str, timeout_ms: int
     view = wait_leader(target)
     now = configuration_of(view)
     old = _find(target, selector, now)
-    (server_address,) = identify_servers(target, view, [address])
+    server_address, *others = identify_servers(target, view, [address])
+    if others:
+        raise Failure(Exit.USAGE, f"--address {address}: these are several metaservers; give one")
     if present := current_members(now, [old]):
         check_removal(target, view, present, replaced=True)
     name = target.name_of(old)

@@ -59,7 +59,7 @@ def readdress(target: Target, arguments: Sequence[str], timeout_ms: int) -> tupl
         except TideError as error:
             remedy = "run the same command on the other machines; the last one completes the change"
             return [done, f"no metaserver leads yet ({error.detail}): {remedy}"], False
-        change_members(target, _new_addresses(cluster, view, changes), [], timeout_ms)
+        change_members(target, [], [], timeout_ms, _new_addresses(cluster, view, changes))
         _wait_leader(target, {})  # remembers the recorded addresses
     return [done, "the group has recorded the addresses"], not failures
 
@@ -127,7 +127,7 @@ def _wait_leader(target: Target, changes: Mapping[str, str]) -> GroupView:
 def _new_addresses(
     cluster: Cluster, view: GroupView, changes: Mapping[str, str]
 ) -> list[ServerAddress]:
-    """Return the new addresses of all voters. None is omitted, because the leader reports its own
+    """Return the new addresses of all members. None is omitted, because the leader reports its own
     new address even if the log has the old one."""
     now = configuration_of(view)
     local = {member.server: cluster.address_of(member) for member in cluster.file.members}
@@ -138,7 +138,6 @@ def _new_addresses(
             addresses=[_changed(address, changes) for address in server_address.addresses],
         )
         for server_address in now.places
-        if server_address.server in now.voters
     ]
 
 

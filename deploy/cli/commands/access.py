@@ -407,6 +407,8 @@ def _described(access: Access) -> str:
     if 0 < access.until_s <= time.time():
         return f"had access until {until}"
     ends = f"until {until}" if access.until_s else "until it is removed"
+    if access.is_invitation:
+        return f"admits machines with servers {ends}"
     return f"has not used its token; {ends}" if access.token else f"has access {ends}"
 
 

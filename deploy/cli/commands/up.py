@@ -7,9 +7,10 @@ import click
 from ....fs.addresses import plain_host
 from ....fs.errors import Code, TideError
 from ....fs.ids import ServerId, server_name
-from ....fs.limits import REPLICAS_DEFAULT
+from ....fs.limits import REPLICAS_DEFAULT, REPLICAS_MAX
 from ....fs.messages.disks import ChangeDisk, DiskAction
 from ....fs.messages.hello import CHUNKSERVER, METASERVER
+from ...admin.access.invitations import invite_machines
 from ...admin.leader.group_view import GroupView
 from ...admin.leader.leader_client import call_leader
 from ...admin.leader.rpc_client import RpcClient, run_with_client
@@ -27,6 +28,7 @@ from ...local_cluster.mount_refs import keep_running, keeps_running
 from ...local_cluster.supervisor import sole_supervisor
 from ...terminal.console import echo, shell_word
 from ...terminal.exits import Exit, Failure
+from .common import print_lines
 
 CHUNKSERVERS_DEFAULT = 3
 QUIET_WAIT_MS = 2_000
@@ -38,28 +40,29 @@ QUIET_WAIT_MS = 2_000
     "--metaservers",
     type=int,
     metavar="N",
-    help="The number of metaservers (default: 1). Must be odd: 3 tolerate one failure, 5 tolerate"
-    " two.",
+    help="The number of metaservers. Must be odd: 3 tolerate one failure, 5 tolerate two. Default:"
+    " 1, and 3 once the cluster has three machines.",
 )
 @click.option(
     "--chunkservers",
     type=int,
     metavar="N",
-    help=f"The number of chunkservers, which store the data (default: {CHUNKSERVERS_DEFAULT}).",
+    help=f"The number of chunkservers, which store the data (default: {CHUNKSERVERS_DEFAULT};"
+    " with --address: 1).",
 )
 @click.option(
     "--replicas",
     type=int,
     metavar="N",
-    help=f"The number of replicas of each chunk (default: {REPLICAS_DEFAULT}, or one on each"
-    " chunkserver if there are fewer).",
+    help="The number of replicas of each chunk (default: one on each chunkserver, and more"
+    f" as machines join, up to {REPLICAS_DEFAULT}).",
 )
 @click.option(
     "--address",
     metavar="HOST",
     default="",
-    help="The host name or IP address at which other machines reach this one. They need a token"
-    " from `tidefs access add`. Default: the cluster is reachable from this machine only.",
+    help="The host name or IP address at which other machines reach this one. The command then"
+    " prints the `tidefs join` line for them. Default: the cluster is reachable from this machine only.",
 )
 @click.option(
     "--foreground",
@@ -113,12 +116,12 @@ def up(
         raise Failure(Exit.FOREIGN, f"there is no cluster in {path}: is its disk mounted?")
     wanted = (metaservers, chunkservers, replicas)
     if not is_cluster(path):
-        check_shape(_shape(*wanted))
+        check_shape(_shape(*wanted, address))
         if address:
             check_own_address(address)
     path = make_directory(path)
     with locked(path, echo):
-        cluster, made = open_or_create(path, _shape(*wanted), address)
+        cluster, made = open_or_create(path, _shape(*wanted, address), address)
         if not made:
             _check_same(cluster, *wanted)
         if address and cluster.file.address not in ("", address):
@@ -148,6 +151,8 @@ def up(
     # The summary may fail, for lack of a leader or a reader, and `--format` cannot be repeated.
     removed = [_remove_disk(cluster, name, disk) for name in former for disk in former[name]]
     _print_summary(cluster, started)
+    if address:
+        print_lines(invite_machines(Target(str(cluster.directory))))
     context.exit(Exit.OK if all(removed) and not started.failures else Exit.PARTIAL)
 
 
@@ -169,14 +174,19 @@ def _remove_disk(cluster: Cluster, name: str, path: str) -> bool:
     return True
 
 
-def _shape(metaservers: int | None, chunkservers: int | None, replicas: int | None) -> Shape:
+def _shape(
+    metaservers: int | None, chunkservers: int | None, replicas: int | None, address: str
+) -> Shape:
     """Return the requested numbers of servers and replicas, with defaults filled in."""
-    chunkservers = CHUNKSERVERS_DEFAULT if chunkservers is None else chunkservers
+    if chunkservers is None:  # other machines will bring their own
+        chunkservers = max(1, min(replicas or 1, REPLICAS_MAX)) if address else CHUNKSERVERS_DEFAULT
     return Shape(
         metaservers=1 if metaservers is None else metaservers,
         chunkservers=chunkservers,
         replicas=max(1, min(REPLICAS_DEFAULT, chunkservers)) if replicas is None else replicas,
         tcp=True,
+        raises_replicas=replicas is None,
+        stays_single=metaservers == 1,
     )
 
 

@@ -19,6 +19,7 @@ from . import (  # noqa: F401
     create,
     directory_sizes,
     feeds,
+    invitations,
     link,
     lock,
     moves,

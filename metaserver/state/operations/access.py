@@ -20,7 +20,6 @@ from ..entries import (
     RecordKey,
     RepeatRevocations,
     SecureCluster,
-    UseToken,
 )
 from ..keys import NUMBER_MAX
 from ..tables.accesses import ROLES, Rotation
@@ -110,37 +109,13 @@ def repeat_revocations(tables: Tables, request: RepeatRevocations, context: Cont
     context.effects.append(AccessChanged())
 
 
-@operation(UseToken)
-def use_token(tables: Tables, request: UseToken, payload: Buffer) -> Perform:
-    """Apply ``UseToken``."""
-    check_secured(tables)
-    waiting = (
-        access for access in tables.accesses.all() if access.token and access.token == request.token
-    )
-    found = next(waiting, None)
-    if found is None:
-        raise TideError(
-            Code.ACCESS_DENIED,
-            "this token was used already, or revoked, or is mistyped: if this machine has used"
-            " it, mount with the addresses alone. Otherwise `tidefs access add` gives a new one,"
-            " or `tidefs invite` for servers",
-        )
-    admitted = replace(found, token=b"")
-
-    def perform(context: Context) -> Message | TideError:
-        if 0 < found.until_s <= context.time_ns // 10**9:
-            return TideError(
-                Code.ACCESS_DENIED, "this token has expired: `tidefs access add` gives a new one"
-            )
-        tables.accesses.put(admitted)
-        return admitted
-
-    return perform
-
-
 def _remove(tables: Tables, access: Access) -> None:
     """Remove an access with its keys, and record a machine that knows the authority's key."""
     tables.accesses.revoke(access)
+    if access.receipt:  # the machine knows the invitation with which it has joined
+        for invitation in list(tables.accesses.all()):
+            if invitation.is_invitation and access.receipt.endswith(invitation.token):
+                tables.accesses.revoke(invitation)
     records = tables.key_records
     for role, number in [(CLIENT, access.number), *access.servers]:
         records.remove(role, number)

@@ -6,7 +6,7 @@ from ....fs.errors import Code, TideError
 from ....fs.ids import ROOT
 from ....fs.messages.base import Done, Message
 from ....fs.messages.hello import CHUNKSERVER
-from ..effects import ChunkserversChanged, Context
+from ..effects import ChunkserversChanged, Context, ServerAdmitted
 from ..entries import (
     AdmitServer,
     ChooseReplicaCount,
@@ -15,6 +15,8 @@ from ..entries import (
     FormatCluster,
     NameTerm,
     Noop,
+    RaiseReplicaCount,
+    SetGoal,
     SetMembers,
     SetSessionLease,
     SetWindows,
@@ -22,6 +24,7 @@ from ..entries import (
 from ..records import ServerRecord
 from ..tables.catalog import Tables
 from ..tables.dentries import FIRST_COOKIE
+from ..tables.goal import Goal, is_replica_count_automatic, mark_replica_count_automatic, put_goal
 from ..tables.servers import mark_replica_count_chosen, put_maintenance_windows
 from .checks import check_mode, check_owner, check_replica_count
 from .registry import Perform, operation, unconditional
@@ -46,6 +49,10 @@ def format_cluster(tables: Tables, request: FormatCluster, payload: Buffer) -> P
             totals.cluster = request.cluster
             totals.replicas = request.replicas
             _make_root(tables, request, context)
+            if request.raises_replicas:
+                mark_replica_count_automatic(tables.kv)
+            if request.stays_single:
+                put_goal(tables.kv, Goal(stays_single=True))
         return Done()
 
     return perform
@@ -72,6 +79,7 @@ def admit_server(tables: Tables, request: AdmitServer, payload: Buffer) -> Perfo
 
     def perform(context: Context) -> Message:
         tables.servers.put(record)
+        context.effects.append(ServerAdmitted())
         return Done()
 
     return perform
@@ -113,6 +121,26 @@ def choose_replica_count(tables: Tables, request: ChooseReplicaCount, payload: B
         return Done()
 
     return perform
+
+
+@operation(RaiseReplicaCount)
+def raise_replica_count(tables: Tables, request: RaiseReplicaCount, payload: Buffer) -> Perform:
+    """Apply ``RaiseReplicaCount``."""
+    check_replica_count(request.replicas)
+
+    def perform(context: Context) -> Message:
+        if is_replica_count_automatic(tables.kv) and request.replicas > tables.totals.replicas:
+            tables.totals.replicas = request.replicas
+            context.effects.append(ChunkserversChanged())
+        return Done()
+
+    return perform
+
+
+@unconditional(SetGoal)
+def set_goal(tables: Tables, request: SetGoal, context: Context) -> None:
+    """Apply ``SetGoal``."""
+    put_goal(tables.kv, request.goal)
 
 
 @operation(SetWindows)

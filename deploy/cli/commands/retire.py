@@ -1,0 +1,39 @@
+"""``tidefs retire``: remove a live or a dead machine from a cluster."""
+
+import click
+
+from ....fs.messages.steering import RetireMachine
+from ...admin.leader.leader_client import call_leader
+from ...admin.leader.target import Target
+from ...admin.servers.machines import consequences, wait_retired
+from ...terminal.console import confirm
+from .common import print_lines, source_argument, yes_option
+
+
+@click.command()
+@source_argument
+@click.argument("machine", metavar="MACHINE")
+@click.option("--undo", is_flag=True, help="End a retirement whose servers have not left yet.")
+@yes_option
+def retire(source: str, machine: str, undo: bool, yes: bool) -> None:
+    """Remove a machine, live or dead, with all its servers.
+
+    SOURCE is the cluster directory of any machine with a metaserver. MACHINE is a name that `tidefs
+    status` or `tidefs access list` shows, a host name, or an IP address.
+
+    The cluster moves the machine's replicas and its vote to other machines, stops its servers,
+    revokes its access, and replaces the certificate authority if the machine knows its key. All
+    that continues if the command is interrupted. The command refuses if data would be lost, or if
+    the cluster would survive fewer losses: join another machine first.
+
+    Exit code 8: the retirement waits for something that the message names.
+    """
+    target = Target(source)
+    if undo:
+        name = call_leader(target, RetireMachine(machine, undo=True)).machine
+        click.echo(f"{name} stays in the cluster")
+        return
+    found = call_leader(target, RetireMachine(machine, check_only=True))
+    confirm(list(consequences(found)), yes=yes)
+    call_leader(target, RetireMachine(found.machine))
+    print_lines(wait_retired(target, found))
