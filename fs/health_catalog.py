@@ -48,16 +48,17 @@ GROUPS = (
                 "METASERVER_BEHIND",
                 WARNING,
                 "A metaserver lags the leader by more than 10,000 log entries, or is receiving a"
-                " checkpoint",
+                " checkpoint. For a spare, the severity is notice",
                 "Wait. If it does not catch up, check its disk and network",
             ),
             Check(
-                "MEMBER_NOT_VOTING",
+                "SINGLE_POINT_OF_FAILURE",
                 WARNING,
-                "A metaserver is still a learner, because the command that adds it has not"
-                " completed",
-                "Repeat `tidefs cluster add` or `tidefs cluster replace`, or remove the member"
-                " with `tidefs cluster remove`",
+                "The servers are on three or more machines, but one of them has all chunkservers,"
+                " or at least half of the voting metaservers",
+                "Give three machines a chunkserver and one voting metaserver each, with `tidefs"
+                " invite`, `tidefs chunkserver add`, `tidefs cluster add` or `tidefs cluster"
+                " replace`",
             ),
             Check(
                 "CHECKPOINT_FAILED",

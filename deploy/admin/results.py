@@ -37,7 +37,7 @@ class Scrub:
 @dataclass(frozen=True)
 class Server:
     """One server. ``pid`` is 0 if it is not running. ``state``: the role of a metaserver in the
-    group (leader, follower, learner, ...), or up, down, unreachable. ``release``: such as
+    group (leader, follower, spare, ...), or up, down, unreachable. ``release``: such as
     "0.8.0"; empty if it is not known."""
 
     role: str
@@ -130,6 +130,23 @@ class Repair:
 
 
 @dataclass(frozen=True)
+class Survival:
+    """How many of its ``machines`` the cluster can lose now, whichever they are.
+
+    ``losses`` is the lowest of the others. After ``metadata_losses``, names and small files can
+    still be read and changed; after ``chunk_losses``, every chunk has a replica; and after
+    ``write_losses``, chunks can be written. All four are None until a new leader knows them.
+    """
+
+    machines: int
+    machines_up: int
+    losses: int | None
+    metadata_losses: int | None
+    chunk_losses: int | None
+    write_losses: int | None
+
+
+@dataclass(frozen=True)
 class Status:
     """The servers, space and health of a cluster. The counts are 0 unless it is ``reachable``.
 
@@ -162,6 +179,7 @@ class Status:
     backup_bytes: int = 0
     member_clusters: tuple[MemberCluster, ...] = ()
     repair: Repair | None = None
+    survival: Survival | None = None
 
 
 @dataclass(frozen=True)

@@ -28,6 +28,22 @@ class Alert(Message):
         return f"{self.cause}: {self.remedy}" if self.remedy else self.cause
 
 
+class Survival(Message):
+    """How many machines the cluster can lose now, whichever they are.
+
+    ``losses`` is the lowest of the others. After ``metadata_losses``, names and small files can
+    still be read and changed; after ``chunk_losses``, every chunk has a replica; and after
+    ``write_losses``, chunks can be written. All four are None until a new leader knows them.
+    """
+
+    machines: int
+    machines_up: int
+    losses: int | None
+    metadata_losses: int | None
+    chunk_losses: int | None
+    write_losses: int | None
+
+
 class RepairProgress(Message):
     """The recent rate of a re-replication. ``remaining_s`` is an estimate, and None unless a copy
     has recently succeeded."""

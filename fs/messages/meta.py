@@ -15,7 +15,7 @@ from ..attributes import Attributes, Kind
 from ..ids import ROOT
 from .base import Done, Embedded, Message, Request, method
 from .disks import ScrubStatus
-from .health import Alert, InternalErrors, RepairProgress
+from .health import Alert, InternalErrors, RepairProgress, Survival
 from .locations import ChunkLocation
 
 R = TypeVar("R", bound=Message)
@@ -197,7 +197,7 @@ class ServerStatus(Message):
     host: str
     addresses: list[str]
     pid: int
-    state: str  # "up", "down", "leader", "follower"
+    state: str  # "up", "down", "leader", "follower", "spare"
     total_bytes: int
     free_bytes: int
     chunks: int
@@ -235,6 +235,7 @@ class Status(Message):
     has_referrals: bool = False
     repair: RepairProgress | None = None
     """None unless chunks are being re-replicated."""
+    survival: Survival | None = None
 
 
 # --- reads -----------------------------------------------------------------------------------

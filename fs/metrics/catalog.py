@@ -44,6 +44,12 @@ GROUPS = (
                 "Findings of a health check; absent while the check passes.", ("name", "severity")
             ),
             "health_findings": Description("Findings of all health checks.", ("severity",)),
+            "machines": Description("Machines with a metaserver or a chunkserver."),
+            "machines_up": Description("Machines with a server that is up."),
+            "machine_losses_survived": Description(
+                "Machines that the cluster can lose now, whichever they are, and still read and"
+                " write all files; absent until a new leader knows it."
+            ),
             "space_size_bytes": Description("Raw capacity of all chunkservers together."),
             "space_free_bytes": Description("Raw free space of the chunkservers that are up."),
             "stored_bytes": Description("File data outside the trash, for one replica."),

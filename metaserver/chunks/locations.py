@@ -73,6 +73,8 @@ class Chunkserver:
         self.connected = False
         self.heard_ns = 0
         self.down_since_ns = 0
+        self.setbacks = 0
+        """How often it may have lost replicas: with its connection, a disk or a block."""
         self.replicas = ServerReplicas(table)
         self.damaged: dict[int, Damage] = {}
         self.reported = False
@@ -238,6 +240,7 @@ class Chunkservers:
         before = found.has_failed_disk
         found.disks = disks
         found.has_reported_disks = True
+        found.setbacks += found.has_failed_disk > before
         return found.has_failed_disk != before
 
     def report(self, server: int, reports: Iterable[ChunkReport], *, last: bool) -> None:
@@ -255,12 +258,15 @@ class Chunkservers:
         if last:
             if not found.has_reported_disks:
                 found.disks = ()
-            self.drops_all(server, found.end_report())
+            gone = found.end_report()
+            found.setbacks += bool(gone)
+            self.drops_all(server, gone)
 
     def disconnected(self, server: int, now_ns: int) -> None:
         found = self._servers[server]
         found.connected = False
         found.down_since_ns = now_ns
+        found.setbacks += 1
         self.changed.update(found.replicas.handles)
 
     def silent(self, now_ns: int) -> list[int]:
@@ -324,6 +330,7 @@ class Chunkservers:
         found = self._servers[server]
         if handle in found.replicas:
             found.damaged[handle] = damage
+            found.setbacks += 1
             self.changed.add(handle)
 
     def drain(self, servers: Iterable[int]) -> None:

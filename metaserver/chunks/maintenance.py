@@ -15,7 +15,7 @@ leader logs the newest version, which makes the other replicas stale.
 """
 
 import logging
-from collections.abc import Callable, Collection, Sequence
+from collections.abc import Callable, Collection, Mapping, Sequence
 from contextlib import suppress
 from itertools import islice
 from typing import NamedTuple
@@ -41,6 +41,7 @@ from .replica_mover import ReplicaMover
 from .rereplication import UnderReplicated, need_of
 from .rereplicator import Rereplicator
 from .settling import Settler
+from .site_census import SiteCensus
 
 IDLE_INTERVAL_MS = 10_000
 """The interval between passes while nothing changes."""
@@ -84,9 +85,12 @@ class Maintenance:
         clock: PauseAwareClock,
         randomness: Randomness,
         reservations_known: Callable[[], bool],
+        sites: Callable[[], Mapping[int, str]],
     ) -> None:
         """``reservations_known`` returns whether all sessions have reported their reserved
-        chunks."""
+        chunks, and ``sites`` the site of each server."""
+        self.census = SiteCensus(chunks.servers)
+        self._sites = sites
         self._state = state
         self._chunks = chunks
         self._servers = chunks.servers
@@ -187,7 +191,8 @@ class Maintenance:
         replica_counts = {volume.root: volume.copies for volume in self._state.tables.volumes.all()}
         replica_counts[0] = self._state.totals.replicas
         age_ns = self._clock.now_ns() - self._full_scan_ns
-        if replica_counts != self._replica_counts or age_ns >= FULL_SCAN_INTERVAL_MS * 10**6:
+        is_due = self.census.set_sites(self._sites()) or age_ns >= FULL_SCAN_INTERVAL_MS * 10**6
+        if is_due or replica_counts != self._replica_counts:
             self._replica_counts, self._full_scan_ns = replica_counts, self._clock.now_ns()
             await self._scan_all()
         # The awaited server may have been removed, or have returned without a replica.
@@ -196,6 +201,7 @@ class Maintenance:
             for handle in handles:
                 self._examine(handle, self._state.chunk(handle))
             await trio.lowlevel.checkpoint()
+        self.census.end_pass()
         await self._summarize()
 
     async def _scan_all(self) -> None:
@@ -226,6 +232,7 @@ class Maintenance:
         if chunk is None:
             under_replicated.discard(handle)
             self.moving.discard(handle)
+            self.census.discard(handle)
             if servers.holders(handle):
                 self._sweeper.suspect(handle)
             return
@@ -233,16 +240,20 @@ class Maintenance:
         holders = servers.holders(handle)
         self._newer.examine(handle, chunk)
         need = None
+        good = holders
         if not servers.is_fully_replicated(handle, chunk.version, wanted):
             need = need_of(handle, chunk.version, holders, wanted, _never)
             self._unsettled.examine(handle, chunk)
-            if servers.best(handle, chunk.version) and not servers.good(handle, chunk.version):
+            good = servers.good(handle, chunk.version)
+            if servers.best(handle, chunk.version) and not good:
                 self._waiting.add(handle)
                 need = UnderReplicated(
                     0, handle, wanted, (), tuple(holder.server for holder in holders)
                 )
+            good = [server for server in good if handle not in server.damaged]
         elif chunk.in_doubt:
             self._unsettled.examine(handle, chunk)
+        self.census.count(handle, good)
         if need is None:
             under_replicated.discard(handle)
         else:

@@ -20,6 +20,7 @@ from . import chunkservers
 from .health.checks import alerts
 from .leader import Leader
 from .server_list import all_servers
+from .survival import survival
 from .trash_purger import is_full
 
 QUOTA_NEARLY_USED = 0.95
@@ -124,6 +125,7 @@ def status(leader: Leader, *, limited: bool) -> Status:
         in_maintenance=sorted(leader.windows.remaining_ms()),
         has_referrals=any(record.location for record in leader.state.tables.volume_states.all()),
         repair=leader.maintenance.repair_progress(),
+        survival=survival(leader),
     )
 
 

@@ -42,6 +42,11 @@ class GroupView(NamedTuple):
         reply."""
         return server != self.server and self._silent_ns(server) > DOWN_AFTER_NS
 
+    def has_answered(self, server: int) -> bool:
+        """Whether a member has replied to this leader."""
+        progress = self.progress.get(server)
+        return server == self.server or (progress is not None and progress.heard_ns > 0)
+
     def _silent_ns(self, server: int) -> int:
         progress = self.progress.get(server)
         heard_ns = progress.heard_ns if progress is not None else 0
@@ -53,7 +58,7 @@ class GroupView(NamedTuple):
             return "leader"
         if self.is_down(server):
             return "down"
-        return "learner" if server in self.configuration.learners else "follower"
+        return "spare" if server in self.configuration.learners else "follower"
 
     @property
     def clocks_disagree(self) -> bool:
@@ -113,17 +118,12 @@ class GroupView(NamedTuple):
                 "" if is_planned else _BRING_BACK,
             )
             return
-        if lag := self._lag(server):
+        if lag := self.lag_of(server):
+            if server in self.configuration.learners:  # every new spare begins so
+                severity = NOTICE
             yield Alert("METASERVER_BEHIND", severity, f"{name} {lag}", _CATCH_UP)
-        if server in self.configuration.learners:
-            yield Alert(
-                "MEMBER_NOT_VOTING",
-                WARNING,
-                f"{name} has the log and no vote, because its addition is incomplete",
-                "repeat the command that added it, or remove it",
-            )
 
-    def _lag(self, server: int) -> str:
+    def lag_of(self, server: int) -> str:
         """Describe how a member lags behind the leader; empty if it keeps up."""
         progress = self.progress.get(server)
         if progress is None:

@@ -50,6 +50,7 @@ from ..state.tables.tails import TailRecord
 from .clone_remains import CloneRemains
 from .feeds import FeedKeeper
 from .incidents import IncidentLog
+from .machines import sites
 from .maintenance_windows import MaintenanceWindows
 from .member_status import MemberView
 from .moves.coordinator import MoveCoordinator
@@ -128,6 +129,7 @@ class Leader:
             clock,
             ports.randomness,
             reservations_known=lambda: not grace_period.is_active,
+            sites=lambda: sites(state, driver.core.configuration),
         )
         self.volume_remover = VolumeRemover(state, driver, self.coherence)
         self.snapshots = SnapshotCreator(

@@ -35,6 +35,11 @@ def seats(state: State, group: Configuration) -> dict[int, Seat]:
     return assign_seats(servers, state.accesses())
 
 
+def sites(state: State, group: Configuration) -> dict[int, str]:
+    """The site of each of the ``seats``."""
+    return {server: seat.site for server, seat in seats(state, group).items()}
+
+
 def assign_seats(
     servers: list[tuple[str, ServerAddress]], accesses: Iterable[Access]
 ) -> dict[int, Seat]:

@@ -20,7 +20,12 @@ def followers(state: State) -> list[VolumeRecord]:
 
 def highest_count(state: State) -> int:
     """The highest replica count of any volume."""
-    return max(state.replica_count_of(volume.root) for volume in _with_data(state))
+    return max(counts_in_use(state))
+
+
+def counts_in_use(state: State) -> set[int]:
+    """The replica counts of the volumes."""
+    return {state.replica_count_of(volume.root) for volume in _with_data(state)}
 
 
 def _with_data(state: State) -> list[VolumeRecord]:

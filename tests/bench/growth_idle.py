@@ -87,7 +87,14 @@ async def _idle(directory: Path, count: int) -> dict[str, float]:
             chunks.report(server, report.chunks, last=report.last)
     taken = own_bytes() - before
     maintenance = Maintenance(
-        config, state, driver, chunks, clock, randomness, reservations_known=lambda: True
+        config,
+        state,
+        driver,
+        chunks,
+        clock,
+        randomness,
+        reservations_known=lambda: True,
+        sites=dict,
     )
     async with trio.open_nursery() as nursery:
         began = time.process_time()

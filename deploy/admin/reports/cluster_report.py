@@ -112,6 +112,7 @@ def report_of(source: str, status: Status) -> StatusDraft:
         trash_bytes=status.trash_bytes,
         in_maintenance=tuple(server_name(ServerId(server)) for server in status.in_maintenance),
         repair=results.Repair(**asdict(status.repair)) if status.repair else None,
+        survival=results.Survival(**asdict(status.survival)) if status.survival else None,
     )
     report = StatusDraft(totals)
     report.servers = [_of_server(server) for server in status.servers]
@@ -422,7 +423,7 @@ def membership_alert(cluster: Cluster, member: Member, view: GroupView) -> Alert
     if seen is None or seen.status is None or seen.status.role != JOINING:
         return None
     if member.joining:
-        return from_sentence("MEMBER_NOT_VOTING", WARNING, cluster.joining_message(member))
+        return from_sentence("METASERVER_WAITING", WARNING, cluster.joining_message(member))
     remedy = (
         f"`tidefs cluster replace {shell_word(cluster.directory)} {member.name}` replaces the lost"
         " one"
@@ -461,8 +462,6 @@ def _assess_server(report: StatusDraft, cluster: Cluster, member: Member, server
         cause = f"{server.name} runs (pid {server.pid}), but the leader has no contact with it"
         remedy = f"see {cluster.directory_of(server.name)}/log"
         report.add(Alert("SERVER_UNREACHABLE", severity, cause, remedy))
-    if member.joining:
-        report.add(from_sentence("MEMBER_NOT_VOTING", WARNING, cluster.joining_message(member)))
     return state
 
 

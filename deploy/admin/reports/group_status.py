@@ -211,8 +211,8 @@ def _local_problems(target: Target, view: GroupView, member_view: MemberView) ->
         member = found[0] if found else None
     if local is None or member is None:
         return []
-    if (alert := membership_alert(local, member, view)) or member.joining:
-        return [alert.sentence() if alert else local.joining_message(member)]
+    if alert := membership_alert(local, member, view):
+        return [alert.sentence()]
     if member_view.status is not None:
         return []
     if is_lost(directory := local.member_directory(member)) or is_fenced(directory):
@@ -245,11 +245,9 @@ def _problem_of(target: Target, view: GroupView, member: MemberView) -> list[str
         return [f"{name} was removed from the group: end its process"]
     if status.role == JOINING or (now and member.server not in [*now.voters, *now.learners]):
         return [f"{name} is not a member of the group"]
-    if now is not None and member.server in now.learners:
-        return [f"{name} has the log but no vote: the command that added it was not completed"]
     found = full_disk(name, status) + [alert.sentence() for alert in member_alerts(target, member)]
     lag = _lag(view, member.server)[0]
-    if lag > FAR_BEHIND:
+    if lag > FAR_BEHIND and not (now and member.server in now.learners):
         found.append(f"{name} is {lag:,} log entries behind the leader")
     return found
 

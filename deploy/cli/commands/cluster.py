@@ -293,7 +293,7 @@ def _row(member: MemberReport) -> list[str]:
         member.name or "-",
         member.id,
         str(member.pid or "-"),
-        member.role + (voice if member.role not in ("learner", "joining") else ""),
+        {"learner": "spare", "joining": "joining"}.get(member.role, member.role + voice),
         *("-" if down else str(number) for number in numbers),
         _snapshot(member),
         "-" if down else str(member.elections),

@@ -16,6 +16,7 @@ from ...admin.offline import unsent_work
 from ...admin.offline.connection_format import describe_backlog, describe_connection
 from ...admin.reports import metrics
 from ...admin.reports.cluster_report import observe_status
+from ...admin.reports.headline import headline, survival_details
 from ...admin.results import Mount, Repair, Scrub, Server, Status
 from ...terminal.console import count, shell_word, table
 from ...terminal.exits import Exit, failure_of
@@ -24,7 +25,8 @@ from .stuck_home import skip_stuck_directories
 
 
 @click.command(
-    help="Show the servers, free space, replication and health checks of a cluster.\n\nExit code"
+    help="Show the servers, free space, replication and health checks of a cluster. The first line"
+    " says how many machines it can lose now.\n\nExit code"
     " 0: the cluster is healthy. 1: there is a problem. 3: there is no leader, or no metaserver"
     f" answers. 5: this machine has no access.\n\nSOURCE is {HELP}."
 )
@@ -104,8 +106,7 @@ def _offline_lines(report: Status, mount_point: str) -> Iterator[str]:
 
 def _lines(report: Status, access: str, notices: list[str]) -> list[str]:
     """Format the report as text."""
-    state = "healthy" if report.healthy else "not healthy"
-    lines = [f"{report.source}: {state if report.reachable else 'cannot be reached'}"]
+    lines = [headline(report)]
     lines += [f"  {line}" for line in _findings(report)]
     if report.cluster:
         lines += ["", f"cluster  {report.cluster}"]
@@ -114,6 +115,8 @@ def _lines(report: Status, access: str, notices: list[str]) -> list[str]:
         replication = f"{missing:,} under-replicated" if missing else "all fully replicated"
         each = f", at {count(report.replicas, 'replica')} of each chunk"
         space = f"{format_size(report.free_bytes)} free of {format_size(report.total_bytes)}"
+        if report.survival and (details := survival_details(report.survival)):
+            lines.append(f"survives {details}")
         lines += [
             f"space    {space}{each if report.replicas > 1 else ''}",
             f"files    {count(report.inodes, 'inode')}, {format_size(report.stored_bytes)} stored",

@@ -9,12 +9,14 @@ from ....fs.messages.health import Alert
 from ..leader import Leader
 from . import copies, data, disk_reads, moves, servers
 from .authority import check_authority
+from .redundancy import check_redundancy
 
 Check = Callable[[Leader], Iterable[Alert]]
 
 CHECKS: tuple[Check, ...] = (
     servers.check_metaservers,
     servers.check_chunkservers,
+    check_redundancy,
     servers.check_addresses,
     servers.check_disks,
     disk_reads.check_starts,
@@ -57,6 +59,7 @@ def _names_only(check: Check) -> Check:
 FOR_LIMITED: dict[Check, Check] = {
     servers.check_metaservers: servers.check_metaservers,
     servers.check_chunkservers: servers.check_chunkservers,
+    check_redundancy: _names_only(check_redundancy),
     servers.check_addresses: servers.check_addresses,
     servers.check_disks: _names_only(servers.check_disks),
     disk_reads.check_starts: disk_reads.check_starts,

@@ -31,6 +31,7 @@ from ..health.copies import mirror_lags
 from ..leader import Leader
 from ..member_status import MemberView
 from ..server_list import all_servers
+from ..survival import survival
 from ..term import Term
 from .activity import Measurement
 
@@ -143,6 +144,11 @@ def _health(leader: Leader) -> Iterator[Sample]:
     for severity in (ERROR, WARNING, NOTICE):
         count = sum(alert.severity == severity for alert in found)
         yield Sample("health_findings", count, {"severity": severity})
+    now = survival(leader)
+    yield Sample("machines", now.machines)
+    yield Sample("machines_up", now.machines_up)
+    if now.losses is not None:
+        yield Sample("machine_losses_survived", now.losses)
 
 
 def _totals(leader: Leader) -> Iterator[Sample]:

@@ -12,6 +12,7 @@ from tidefs.fs.messages.volumes import Settings, SetVolume
 from tidefs.fs.ports.randomness import RealRandomness
 from tidefs.metaserver.chunks import maintenance
 from tidefs.metaserver.chunks.chunk_manager import ChunkManager
+from tidefs.metaserver.chunks.locations import Damage
 from tidefs.metaserver.chunks.maintenance import Maintenance
 from tidefs.metaserver.chunks.rereplication import UnderReplicated, UnderReplicatedChunks
 from tidefs.metaserver.replication.pause_aware_clock import PauseAwareClock
@@ -51,8 +52,16 @@ class Leader:
         self.chunks = ChunkManager(config, cluster.state, driver, clock, RealRandomness(), 1)
         for server in (1, 2, 3):
             self.register(server)
+        self.sites = {server: f"h{server}" for server in (1, 2, 3)}
         self.maintenance = Maintenance(
-            config, cluster.state, driver, self.chunks, clock, RealRandomness(), lambda: True
+            config,
+            cluster.state,
+            driver,
+            self.chunks,
+            clock,
+            RealRandomness(),
+            lambda: True,
+            self.sites.copy,
         )
 
     def register(self, server):
@@ -89,6 +98,28 @@ def looked_at(leader, monkeypatch):
 
     monkeypatch.setattr(leader.cluster.state.tables.chunks, "record", record)
     return found
+
+
+async def test_the_census_never_counts_a_replica_that_is_gone(autojump_clock, cluster, nursery):
+    leader = Leader(cluster)
+    census, servers = leader.maintenance.census, leader.chunks.servers
+    assert not census.is_complete
+    nursery.start_soon(leader.maintenance.run, lambda: None)
+    await trio.sleep(MINUTE)
+    assert (census.is_complete, census.fewest_sites()) == (True, 3)
+    leader.lose(3)
+    assert census.fewest_sites() == 2, "before the next pass"
+    await trio.sleep(MINUTE)
+    assert census.fewest_sites() == 2
+    servers.damaged(2, 7, Damage(VERSION, 0))
+    assert census.fewest_sites() == 1, "before the next pass"
+    leader.register(2)
+    leader.register(3)
+    await trio.sleep(MINUTE)
+    assert census.fewest_sites() == 3
+    leader.sites[3] = "h2"
+    await trio.sleep(MINUTE)
+    assert census.fewest_sites() == 2
 
 
 async def test_unchanged_chunks_are_not_checked(autojump_clock, leader, monkeypatch):

@@ -70,11 +70,14 @@ def test_lagging_members_are_reported():
     assert "being sent a checkpoint" in snapshot
 
 
-def test_learner_is_reported():
-    found = view(group(1, 2, 3, learners=[9]), {n: member() for n in (2, 3, 9)})
-    assert found.state_of(9) == "learner"
-    (sentence,) = problems(found)
-    assert "0000000000000009 on host9 has the log and no vote" in sentence
+def test_a_spare_is_no_problem_and_no_risk_for_the_majority():
+    def findings(spare):
+        found = view(group(1, 2, 3, learners=[9]), {2: member(), 3: member(), 9: spare})
+        return found.state_of(9), [(alert.name, alert.severity) for alert in found.alerts()]
+
+    assert findings(member()) == ("spare", [])
+    assert findings(member(0, needs_snapshot=True)) == ("spare", [("METASERVER_BEHIND", "notice")])
+    assert findings(member(silent_s=30)) == ("down", [("METASERVER_DOWN", "warning")])
 
 
 def test_wrong_clock_is_reported():

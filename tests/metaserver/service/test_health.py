@@ -50,7 +50,8 @@ async def test_a_low_replica_count_is_reported_raised_and_lowered(tmp_path, nurs
     alert = await fires(client, "REPLICA_COUNT_LOW")
     assert alert.severity == WARNING
     assert "cluster set SOURCE --replicas 3" in alert.remedy
-    assert (await client.call(meta.GetStatus())).problems == [alert.sentence()]
+    alone = await fires(client, "SINGLE_POINT_OF_FAILURE")
+    assert (await client.call(meta.GetStatus())).problems == [alone.sentence(), alert.sentence()]
 
     await refused(Code.IN_USE, client.call(SetReplicaCount(4)))
     await refused(Code.INVALID, client.call(SetReplicaCount(0)))
