@@ -62,7 +62,7 @@ QUIET_WAIT_MS = 2_000
     metavar="HOST",
     default="",
     help="The host name or IP address at which other machines reach this one. The command then"
-    " prints the `tidefs join` line for them. Default: the cluster is reachable from this machine only.",
+    " prints the `tidefs join` line for them. Default: only this machine reaches the cluster.",
 )
 @click.option(
     "--foreground",
