@@ -87,6 +87,12 @@ ACCESS_NAME_MAX = 64
 """The maximum number of characters in the name of an enrolled machine."""
 METASERVER_MACHINES_SPARE = 2
 """How many more machines than voters get a metaserver by an invitation."""
+TOKEN_VALID_S = 7 * 86_400
+PEOPLE_MAX = 10_000
+"""The most users of a cluster, with removed ones, and the most groups."""
+PERSON_NAME_MAX = 32  # as useradd(8)
+PERSON_ID_MAX = (1 << 32) - 2
+GROUPS_OF_USER_MAX = 1_024
 ACCESSES_MAX = 4_096  # a lookup by name scans all machines
 """The maximum number of enrolled machines."""
 REVOCATIONS_MAX = 10_000

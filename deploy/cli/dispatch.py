@@ -66,7 +66,8 @@ SECTIONS = {
     "Servers": {
         "up": "Create or start a cluster on this machine",
         "down": "Stop a cluster on this machine",
-        "access": "Secure a cluster with mutual TLS; grant and revoke access",
+        "access": "Grant, limit and revoke the access of machines",
+        "user": "Manage the users and groups of a cluster",
         "invite": "Print the command with which other machines join a cluster",
         "join": "Join a cluster with an invitation, and start servers on this machine",
         "retire": "Remove a machine, live or dead, with all its servers",

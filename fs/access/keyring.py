@@ -63,6 +63,7 @@ class Limits(msgspec.Struct, frozen=True):
     """None: this field and the following ones are unknown, as in an identity of release 0.5."""
     groups: tuple[int, ...] = ()
     until_s: int = 0
+    gid: int | None = None
 
 
 class Keyring:
@@ -118,7 +119,12 @@ class Keyring:
         """Store a new identity, replacing any earlier identity for the same cluster."""
         directory = self._directory / enrolled.cluster
         limits = Limits(
-            enrolled.volume, enrolled.read_only, enrolled.uid, enrolled.groups, enrolled.until_s
+            enrolled.volume,
+            enrolled.read_only,
+            enrolled.uid,
+            enrolled.groups,
+            enrolled.until_s,
+            enrolled.gid,
         )
         directory.mkdir(mode=0o700, parents=True, exist_ok=True)
         listed = directory / "addresses"

@@ -5,8 +5,8 @@ import msgspec
 from .base import Done, Message, Request, method
 from .hello import METASERVER
 from .meta import Change
+from .own_access import ANY_USER, OwnAccess
 
-ANY_USER = -1
 OWNER = 0
 """The access number of the holder of the authority's key. This access cannot be revoked."""
 
@@ -17,12 +17,14 @@ class Access(Message):
     ``volume``: the inode of the only volume that the machine may use; 0: the whole tree. A negative
     number is the negated inode of the only directory that it may use.
 
-    ``uid`` and ``groups``: the user that the machine acts as; ANY_USER: any user, including root.
+    ``uid`` and ``groups``: the user that the machine acts as; or ANY_USER, or ANY_BUT_ROOT.
+    ``gid``: if not None, the machine is personal, this is its user's primary group, and ``groups``
+    follow the cluster's table of users.
 
     ``servers``: the role and id of each server that the machine may run.
 
     ``until_s``: the Unix time at which the access expires; 0: never. ``token``: the SHA-256 of the
-    enrolment secret; empty once the machine is enrolled.
+    enrolment secret; empty once the machine is enrolled. ``token_until_s``: when the token expires.
 
     ``is_invitation``: the record is no machine's. Its token gives each machine that joins a record
     of its own. ``receipt``: the SHA-256 of the public key of a machine that has joined, and that of
@@ -40,6 +42,19 @@ class Access(Message):
     servers: list[tuple[str, int]] = msgspec.field(default_factory=list)
     is_invitation: bool = False
     receipt: bytes = b""
+    gid: int | None = None
+    token_until_s: int = 0
+
+    @property
+    def is_personal(self) -> bool:
+        """Whether the machine acts as a user of the cluster's table."""
+        return self.gid is not None
+
+    @property
+    def own(self) -> OwnAccess:
+        """What the machine is told."""
+        groups = tuple(self.groups)
+        return OwnAccess(self.root, self.read_only, self.uid, groups, self.until_s, self.gid)
 
     @property
     def is_limited(self) -> bool:
@@ -117,7 +132,7 @@ class Enrolled(Message):
     """None: this field and the following ones are unknown."""
     groups: tuple[int, ...] = ()
     until_s: int = 0
-    name: str = ""
+    gid: int | None = None
 
 
 class Identified(Message):
@@ -152,6 +167,14 @@ class AddAccess(Change[Done]):
 
     If the record differs from the existing one only in ``servers``, only that field is updated.
     """
+
+    access: Access
+
+
+@method(0x0607)
+class SetLimits(Change[Done]):
+    """Give the machine ``access.number`` the limits and the expiry of ``access``. They apply to its
+    next request. The groups of a personal machine are taken from the table of users."""
 
     access: Access
 

@@ -17,6 +17,7 @@ from .base import Done, Embedded, Message, Request, method
 from .disks import ScrubStatus
 from .health import Alert, InternalErrors, RepairProgress, Survival
 from .locations import ChunkLocation
+from .own_access import OwnAccess
 
 R = TypeVar("R", bound=Message)
 
@@ -155,15 +156,21 @@ class SessionOpened(Message):
     history: int = 0
     wall_ns: int = 0
     rivalry: Rivalry | None = None
+    access: OwnAccess | None = None
 
 
 class Alive(Message):
     """The session is valid for ``lease_ms`` from the moment when this request was sent.
-    ``wall_ns``: the timestamp that the leader would now give a change; 0: not sent."""
+    ``wall_ns``: the timestamp that the leader would now give a change; 0: not sent.
+
+    ``access``: that of an enrolled machine, sent once on each connection. The leader closes the
+    connections of a machine whose access changes.
+    """
 
     lease_ms: int
     wall_ns: int = 0
     rivalry: Rivalry | None = None
+    access: OwnAccess | None = None
 
 
 class RenameDone(Message):

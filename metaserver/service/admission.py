@@ -149,7 +149,7 @@ class Admission:
             access.uid,
             tuple(access.groups),
             access.until_s,
-            access.name,
+            access.gid,
         )
 
     def _joiner(self, request: Enrol) -> Joiner | None:

@@ -11,7 +11,7 @@ or change the file without a request. A session obtains neither without a path.
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Collection, Iterable
 from typing import Any
 
 from msgspec.structs import replace
@@ -20,9 +20,10 @@ from ...fs.attributes import Kind
 from ...fs.errors import Code, TideError
 from ...fs.limits import LEASE_BATCH_MAX
 from ...fs.messages import feed, leases, locks, meta, modlog, prefetch, volumes
-from ...fs.messages.access import ANY_USER, OWNER, Access
+from ...fs.messages.access import OWNER, Access
 from ...fs.messages.base import Message, Request, to_wire
 from ...fs.messages.hello import CLIENT
+from ...fs.messages.own_access import ANY_USER, OwnAccess
 from ...fs.messages.own_snapshots import OwnerChange
 from ...fs.replicated_limits import ATIME_UPDATES_MAX
 from ...fs.rpc.peer import Mutation, Peer
@@ -31,6 +32,7 @@ from ..sessions.leases import NO_SESSION
 from ..sessions.session_manager import SessionManager
 from ..state.ancestry import LINKED_DIRECTORIES_MAX
 from ..state.machine import State
+from ..state.machine_users import users_of
 from ..state.operations.feeds import check_closes
 from ..state.path_rights import PathRights
 from ..state.rights import Rights, inodes_of
@@ -53,7 +55,7 @@ class Authorization:
         self._state = state
         self._paths = PathAuthorization(state, sessions)
         self._known: dict[int, Access] = {}
-        """A cache by access number. The limits of a number never change."""
+        """A cache by access number."""
 
     def limits(self, peer: Peer) -> Access | None:
         """The limits of the peer, or None if it is unlimited. Raises ACCESS_DENIED if its access
@@ -66,6 +68,27 @@ class Authorization:
             raise TideError(Code.ACCESS_DENIED, "this machine has no access any more")
         self._known[access.number] = access
         return access if access.is_limited else None
+
+    def own_access(self, peer: Peer) -> OwnAccess | None:
+        """What the machine of a peer is told of its access; None for the owner."""
+        principal = peer.principal
+        access = None if principal is None else self._state.access(principal.number)
+        return None if access is None else access.own
+
+    def limits_changed(self, machines: Collection[int], peers: Iterable[Peer]) -> None:
+        """Apply new limits of these machines. Their clients resume on new connections, without
+        read leases, and learn the limits. What they have open needs a path again."""
+        for number in machines:
+            if number in self._known and (access := self._state.access(number)) is not None:
+                self._known[number] = access
+        machine_of = self._state.tables.sessions.machine
+        for record in self._state.sessions():
+            if machine_of(record.session) in machines:
+                self._paths.distrust(record.session)
+        for peer in peers:
+            principal = peer.principal
+            if principal is not None and principal.role == CLIENT and principal.number in machines:
+                peer.close("the access of this machine has changed")
 
     def admitted(
         self, access: Access, request: Request[Any], session: int, mutation: Mutation | None
@@ -160,10 +183,10 @@ class Authorization:
                 raise TideError(Code.INVALID, f"there is no modification log {request.log}")
             for change in request.changes:
                 rights.check_volume(change.request)
-        if isinstance(request, meta.CreateUnnamed) and not request.linkable and access.groups:
+        if isinstance(request, meta.CreateUnnamed) and not request.linkable:
             # The client creates such files itself, to stage the data that it will publish.
-            gid = request.gid if request.gid in access.groups else access.groups[0]
-            return replace(request, uid=access.uid, gid=gid)
+            uid, gid = users_of(access).own_ids(request.uid, request.gid)
+            return replace(request, uid=uid, gid=gid)
         return request
 
     def visible(self, peer: Peer, found: volumes.Volumes) -> volumes.Volumes:
@@ -320,6 +343,12 @@ class PathAuthorization:
         self._unverified[session] = {*named} - verified | {
             inode for inode in earlier if self._has_lease(session, inode)
         }
+
+    def distrust(self, session: int) -> None:
+        """Require a path again for all files that a session has open or leased."""
+        in_use = {*self._open_files.of(session), *self._leases.held_by(session)}
+        named = (inode for inode in in_use if not self._state.is_orphan(inode))
+        self._unverified.setdefault(session, set()).update(named)
 
     def _forget_ended(self) -> None:
         exists = self._state.tables.sessions.holder

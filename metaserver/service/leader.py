@@ -48,6 +48,7 @@ from ..state.effects import (
 )
 from ..state.entries import FormatCluster
 from ..state.tables.tails import TailRecord
+from .authorization import Authorization
 from .clone_remains import CloneRemains
 from .feeds import FeedKeeper
 from .incidents import IncidentLog
@@ -106,6 +107,7 @@ class Leader:
         self.silence = self.sessions.silence
         self.retained_files = self.sessions.retained_files
         self.orphans = self.sessions.orphans
+        self.authorization = Authorization(state, self.sessions)
         leases = self.sessions.leases
         grace_period = self.sessions.grace_period
         arbiter = Arbiter(
@@ -240,6 +242,8 @@ class Leader:
             elif isinstance(effect, AccessChanged):
                 self.capabilities.access_changed()
                 self.silence.access_changed()
+                if effect.in_place:
+                    self.authorization.limits_changed(effect.in_place, self.connections.peers())
             elif isinstance(effect, ChunkserversChanged):
                 self.chunks.servers_changed()
                 self.steering.wake()

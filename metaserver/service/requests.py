@@ -39,6 +39,7 @@ from ...fs.messages.hello import CHUNKSERVER
 from ...fs.messages.leases import Claim, ClaimFree, Confirm, GetContents, ReportStuck
 from ...fs.messages.locks import ReclaimSession, TestLock
 from ...fs.messages.maintenance import ListMaintenance, StartMaintenance, StopMaintenance
+from ...fs.messages.people import ListPeople
 from ...fs.messages.prefetch import GetLayouts, ReadTree
 from ...fs.messages.quotas import ListQuotas
 from ...fs.messages.replica_count import SetReplicaCount
@@ -98,7 +99,7 @@ class Service:
         self._feeds = leader.feeds
         self._snapshots = leader.snapshots
         self._revocations = leader.revocations
-        self._authorization = authorization = Authorization(leader.state, leader.sessions)
+        self._authorization = authorization = leader.authorization
         layouts = Layouts(
             leader.state,
             leader.chunks,
@@ -457,6 +458,7 @@ def _administration_handlers(leader: Leader, clients: ClientAdministration) -> H
         SetReplicaCount: lambda request, caller: set_replica_count(leader, request),
         RetireMachine: lambda request, caller: _awaited(retire(leader, request)),
         ListPendingWork: lambda request, caller: Answer(pending_work(leader)),
+        ListPeople: lambda request, caller: Answer(leader.state.tables.people.all()),
         ListDisks: lambda request, caller: disks.list_all(request),
         ChangeDisk: lambda request, caller: disks.change(request, caller.peer.principal),
     }

@@ -11,6 +11,7 @@ from ...fs.messages import meta, referrals
 from ...fs.messages.base import Done
 from ...fs.messages.leases import Claim, Claimed, ClaimFree, Nodes
 from ...fs.messages.locks import LockKind
+from ...fs.messages.own_access import OwnAccess
 from ...fs.rpc.peer import Peer
 from ..replication.timestamps import wall_after
 from ..state.entries import EndSession, StartSession
@@ -71,7 +72,15 @@ class SessionRequests:
         wall_ns = self._wall_ns()
         rivalry = self._sessions.rivals.now
         return Answer(
-            meta.SessionOpened(opened.session, lease_ms, SESSION_SLOTS, history, wall_ns, rivalry)
+            meta.SessionOpened(
+                opened.session,
+                lease_ms,
+                SESSION_SLOTS,
+                history,
+                wall_ns,
+                rivalry,
+                self._authorization.own_access(caller.peer),
+            )
         )
 
     def resume(self, request: meta.ResumeSession, caller: Caller) -> Answer:
@@ -111,7 +120,7 @@ class SessionRequests:
                     f"session {request.session} has not held its write lease on inode {inode}"
                     " continuously",
                 )
-        return self._alive()
+        return self._alive(self._authorization.own_access(caller.peer))
 
     def keep_alive(self, request: meta.KeepAlive, caller: Caller) -> Answer:
         """Answer a ``KeepAlive``."""
@@ -148,9 +157,9 @@ class SessionRequests:
                 self._recalls.begin(session)
             self._coherence.session_reclaimed()
 
-    def _alive(self) -> Answer:
+    def _alive(self, access: OwnAccess | None = None) -> Answer:
         sessions = self._sessions
-        return Answer(meta.Alive(sessions.lease_ms, self._wall_ns(), sessions.rivals.now))
+        return Answer(meta.Alive(sessions.lease_ms, self._wall_ns(), sessions.rivals.now, access))
 
     def _wall_ns(self) -> int:
         return wall_after(self._state.totals.wall_ns, self._driver.group_clock.wall_ns())

@@ -10,8 +10,9 @@ from contextlib import asynccontextmanager
 import trio
 
 from ...fs.errors import Code, TideError
-from ...fs.messages.access import ANY_USER, Access
+from ...fs.messages.access import Access
 from ...fs.messages.base import Done
+from ...fs.messages.own_access import ANY_BUT_ROOT, ANY_USER
 from ...fs.messages.own_snapshots import (
     NONCE_BYTES,
     SNAPSHOTS_PER_USER_MAX,
@@ -185,7 +186,7 @@ class SnapshotOwners:
             return
         async with self._counting:
             directory = self._owned(request)
-            is_root = access is not None and access.uid in (ANY_USER, SUPERUSER)
+            is_root = access is not None and access.uid in (ANY_USER, ANY_BUT_ROOT, SUPERUSER)
             if is_root:  # the superuser can give directories to any number of users
                 await self._check_limit(
                     added(),

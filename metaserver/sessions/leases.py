@@ -213,6 +213,13 @@ class Leases:
         """The number of inodes on which the session holds a lease."""
         return len(self._inodes.get(session, ()))
 
+    def held_by(self, session: int) -> list[int]:
+        """The inodes on which the session holds a lease, or held one that is being recalled."""
+        recalled = (
+            inode for one in self._pending_by_session.get(session, ()) for inode in one.inodes
+        )
+        return [*self._inodes.get(session, ()), *recalled]
+
     def lacks_space(self, more: int) -> bool:
         """Whether ``more`` leases would exceed the limit. If so, call ``recall_oldest`` first."""
         return self.count + more > self.most

@@ -87,7 +87,10 @@ class LocksGranted(NamedTuple):
 
 
 class AccessChanged(NamedTuple):
-    """The access rights of some machine have changed."""
+    """The access rights of some machine have changed. ``in_place``: the numbers of the machines
+    that retain their access, with other limits."""
+
+    in_place: tuple[int, ...] = ()
 
 
 class ChunkserversChanged(NamedTuple):

@@ -56,6 +56,8 @@ The keys that begin with a byte outside ASCII:
 | 0xa7                            | nothing: no replica count was given at the creation |
 | 0xa8                            | RecoveryRecord: see ``tables/recovery.py``          |
 | 0xa9                            | wall-clock time of the last backup, in nanoseconds  |
+| 0xaa name                       | Person: see ``tables/people.py``                    |
+| 0xab name                       | NamedGroup                                          |
 | 0xad                            | the numbers of revoked accesses, the oldest first   |
 | 0xae                            | Rotation: see ``accesses.py``                       |
 | 0xaf role, number               | KeyRecord                                           |
@@ -155,6 +157,8 @@ GOAL = b"\xa6"
 REPLICA_COUNT_AUTOMATIC = b"\xa7"
 RECOVERY = b"\xa8"
 LAST_BACKUP = b"\xa9"
+PERSON = b"\xaa"
+NAMED_GROUP = b"\xab"
 REVOKED = b"\xad"
 ROTATION = b"\xae"
 KEY_RECORD = b"\xaf"

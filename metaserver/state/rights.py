@@ -30,6 +30,7 @@ from ...fs.messages import (
     meta,
     modlog,
     own_snapshots,
+    people,
     prefetch,
     raft,
     referrals,
@@ -39,14 +40,15 @@ from ...fs.messages import (
     tree_size,
     volumes,
 )
-from ...fs.messages.access import ANY_USER, Access
+from ...fs.messages.access import Access
 from ...fs.messages.base import Request
-from ...fs.permissions import READ, SEARCH, SUPERUSER, WRITE, User, permits
+from ...fs.permissions import READ, SEARCH, WRITE
 from ...fs.replicated_limits import NAME_MAX_BYTES
 from ...fs.snapshot_inodes import DIRECTORY, TRASH, is_in_snapshot, is_in_trash, split
 from . import keys, trash_view
 from .history import Past
 from .kv import KeyValue
+from .machine_users import users_of
 from .role_rules import check_open_to_users
 from .tables.catalog import Tables
 from .tables.inode import Inode, decoded
@@ -185,6 +187,7 @@ NEEDS: dict[type[Request[Any]], Callable[[Any], Needs]] = {
     meta.ReturnGrants: _nothing,  # only the session's own grants
     meta.ReportFailure: _nothing,  # the request presents a capability
     meta.GetStatus: _nothing,
+    people.ListPeople: _nothing,
     chunkservers.CheckChunkservers: _nothing,
     authority.Renew: _nothing,
     meta.Compound: _nothing,  # each step is checked, like each change of a Reintegrate
@@ -279,20 +282,20 @@ class Rights:
         self._tables = tables
         self._directory = access.directory
         self._volume = tables.accesses.volume_limit(access)
-        self._user = User(SUPERUSER if access.uid == ANY_USER else access.uid, access.groups)
+        self._users = users_of(access)
         self._needs_open_volume = (
-            tables.volume_roles.restrict and not access.volume and self._user.uid != SUPERUSER
+            tables.volume_roles.restrict and not access.volume and not self._users.is_root
         )
 
     def check(self, request: Request[Any]) -> None:
         """Raise a TideError that names the missing permission."""
         self.check_volume(request)
-        if self._user.uid == SUPERUSER:
+        if self._users.is_root:
             return
         for needed in _needs(request):
             if not self._permits(needed):
                 code = Code.NOT_PERMITTED if needed.need is Need.OWN else Code.ACCESS_DENIED
-                raise TideError(code, f"inode {needed.inode}, for user {self._user.uid}")
+                raise TideError(code, f"inode {needed.inode}, for {self._users.title}")
         self._check_values(request)
 
     def check_volume(self, request: Request[Any]) -> None:
@@ -332,11 +335,11 @@ class Rights:
 
     def _may_search(self, directory: Inode, acl: bytes | None) -> bool:
         entries = None if acl is None else decode(acl)
-        return self.owns(directory) or permits(self._user, SEARCH, directory.attributes(), entries)
+        return self.owns(directory) or self._users.permits(SEARCH, directory.attributes(), entries)
 
     def owns(self, inode: Inode) -> bool:
         """Whether the user is the owner or the superuser."""
-        return self._user.owns(inode.attributes())
+        return self._users.has_user(inode.uid)
 
     # --- inodes ------------------------------------------------------------------------------
 
@@ -362,19 +365,19 @@ class Rights:
         if needed.need is Need.VISIBLE:
             return True
         inode, acl = self._find(needed.inode)
-        if inode is None or self._user.owns(inode.attributes()):
+        if inode is None or self._users.has_user(inode.uid):
             return True
         entries = None if acl is None else decode(acl)
         wanted = _sufficient(needed.need, inode)
         if not any(
-            permits(self._user, permission, inode.attributes(), entries) for permission in wanted
+            self._users.permits(permission, inode.attributes(), entries) for permission in wanted
         ):
             return False
         if not (needed.removed and inode.mode & _STICKY):
             return True
         # only its owner may remove it (inode(7))
         removed = self._named(needed.inode, needed.removed)
-        return removed is None or self._user.owns(removed.attributes())
+        return removed is None or self._users.has_user(removed.uid)
 
     def _find(self, number: int) -> tuple[Inode | None, bytes | None]:
         """An inode and its ACL, also in a snapshot or in the trash. ``.snapshots`` and ``.trash``
@@ -402,11 +405,11 @@ class Rights:
 
     def _check_values(self, request: Request[Any]) -> None:
         if isinstance(request, _CREATING):
-            is_own = request.uid == self._user.uid and request.gid in self._user.groups
+            is_own = self._users.has_user(request.uid) and self._users.has_group(request.gid)
             _require(
                 is_own,
                 f"a file of user {request.uid} and group {request.gid}: the access of this machine"
-                f" is limited to user {self._user.uid} and the groups of that access",
+                f" is limited to {self._users.title} and the groups of that access",
             )
             if isinstance(request, meta.Create | meta.CreateUnnamed):
                 self._check_new_file(request)
@@ -423,18 +426,20 @@ class Rights:
         _require(getattr(request, "kind", Kind.FILE) not in _DEVICES, "a device")
         directory = self._tables.inodes.get(request.parent)
         if directory is not None and directory.mode & request.mode & SET_GROUP_ID:
-            _require(directory.gid in self._user.groups, f"a program of group {directory.gid}")
+            _require(self._users.has_group(directory.gid), f"a program of group {directory.gid}")
 
     def _check_attributes(self, request: meta.SetAttributes) -> None:
         inode = self._tables.inodes.get(request.inode)
-        groups = self._user.groups
+        users = self._users
         if inode is None:
             return
-        _require(request.uid in (None, inode.uid), "another owner")
+        _require(
+            request.uid in (None, inode.uid) or users.has_user(request.uid or 0), "another owner"
+        )
         group = inode.gid if request.gid is None else request.gid
-        _require(group in (inode.gid, *groups), f"a file of group {group}")
+        _require(group == inode.gid or users.has_group(group), f"a file of group {group}")
         runs_as_group = (request.mode or 0) & SET_GROUP_ID and inode.kind is not Kind.DIRECTORY
-        _require(not runs_as_group or group in groups, f"a program of group {group}")
+        _require(not runs_as_group or users.has_group(group), f"a program of group {group}")
 
     def _check_moved(self, request: meta.Rename) -> None:
         """Require write permission on a directory that gets another parent (rename(2), EACCES)."""

@@ -8,11 +8,12 @@ allocated, and then the ballast (`fs/ports/ballast.py`).
 from ...fs.codec import pack
 from ...fs.errors import Code, TideError
 from ...fs.limits import MIB
-from ...fs.messages.access import RemoveAccess
+from ...fs.messages.access import RemoveAccess, SetLimits
 from ...fs.messages.base import Message, to_wire
 from ...fs.messages.locks import Unlock, Withdraw
 from ...fs.messages.meta import RemoveDirectory, RemoveXattr, SetAttributes, Unlink
 from ...fs.messages.modlog import Reintegrate
+from ...fs.messages.people import RemovePerson, SetGroups
 from ...fs.messages.snapshots import RemoveSnapshot
 from ...fs.messages.tails import CloseTail
 from ...fs.messages.volumes import MountVolume, RemoveVolume
@@ -59,6 +60,9 @@ _ESSENTIAL = (
     Withdraw,
     RemoveSnapshot,
     RemoveAccess,
+    SetLimits,
+    SetGroups,
+    RemovePerson,
     RemoveVolume,
     Reap,
     ReleaseBudgets,

@@ -15,6 +15,7 @@ from ...fs.replicated_limits import MIGRATED_AT_ONCE
 from ..state import keys
 from ..state.effects import Context
 from ..state.entries import Migrate, Upgrade
+from ..state.operations.access import limit_token
 from ..state.operations.registry import unconditional
 from ..state.records import CLUSTER_VERSION
 from ..state.tables.back_references import key_of
@@ -40,9 +41,12 @@ def upgrade(tables: Tables, request: Upgrade, context: Context) -> None:
     check_version(request.version)  # its error ends this process, which must not continue
     if isinstance(tables, ReplayTables):
         totals = tables.totals
+        had_people = tables.rules.people
         totals.version = max(totals.version, request.version)
         totals.lease_ms = totals.lease_ms or request.lease_ms
         tables.adopt_rules()
+        for access in list(tables.accesses.all()) if tables.rules.people != had_people else ():
+            limit_token(tables, access.number, context)
         _continue(tables, context)  # a small cluster needs no further entry
 
 

@@ -32,7 +32,7 @@ def operations_under(rules: Rules, totals: Totals) -> dict[int, Row]:
     """All operations of a state, by method number."""
     replaced: list[tuple[bool, type[Request[Any]], Callable[..., Perform]]] = [
         (rules.no_future_atimes, NoteReadings, _update_atimes),
-        (rules.has_back_references, AddAccess, partial(_add_access, rules)),
+        (rules.people, AddAccess, partial(_add_access, rules)),
         (rules.key_records, RemoveAccess, _remove_access),
         (rules.trash_tree, Unlink, _remove_name),
         (rules.trash_tree, RemoveDirectory, _remove_name),
@@ -150,6 +150,8 @@ def _set_lock(rules: Rules, tables: Tables, request: SetLock, session: int) -> P
 def _add_access(rules: Rules, tables: Tables, request: AddAccess, payload: Buffer) -> Perform:
     new = request.access
     access.check_new_access(tables, new)
+    if rules.has_back_references and new.directory:
+        tables.inodes.linked_directory(new.directory)
     before = tables.accesses.named(new.name)
     if not rules.access_servers_change:
         if tables.accesses.get(new.number) is not None:

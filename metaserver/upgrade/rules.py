@@ -96,6 +96,8 @@ class Rules:
     whoever may write to its directory may restore or purge it."""
     revocations: bool = _since(7)
     """The numbers of revoked accesses are not recorded."""
+    people: bool = _since(7)
+    """Tokens do not expire, and an access has only the fields up to its servers."""
     presence_locks: bool = _since(7)
     """No lock confines the range locks of a file to one session."""
 

@@ -2,8 +2,9 @@
 
 from collections.abc import Sequence
 
-from msgspec.structs import replace
+from msgspec.structs import astuple, replace
 
+from ...fs.codec import pack
 from ...fs.errors import Code, TideError
 from ...fs.messages.access import Access
 from ...fs.messages.base import Message
@@ -36,6 +37,13 @@ class ReplayAccesses(Accesses):
 
     def volume_limit(self, access: Access) -> int:
         return super().volume_limit(access) if self.rules.has_back_references else access.volume
+
+    def put(self, access: Access) -> None:
+        if self.rules.people:
+            super().put(access)
+        else:
+            fields = astuple(access)[: Access.__struct_fields__.index("servers") + 1]
+            self._kv.put(keys.numbered(keys.ACCESS, access.number), pack(fields))
 
     def revoke(self, access: Access) -> None:
         if self.rules.revocations:

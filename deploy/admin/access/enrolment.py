@@ -19,11 +19,14 @@ from msgspec.structs import replace
 from ....fs.access.tokens import SECRET_BYTES, new_token
 from ....fs.addresses import ip_host
 from ....fs.escapes import on_one_line
-from ....fs.messages.access import ANY_USER, Access, AddAccess, ListAccess
+from ....fs.messages.access import Access, AddAccess, ListAccess
 from ....fs.messages.chunkservers import ChunkserverState, ListChunkservers
 from ....fs.messages.hello import CHUNKSERVER, METASERVER
+from ....fs.messages.own_access import ANY_BUT_ROOT, ANY_USER
+from ....fs.messages.people import ListPeople
 from ....fs.messages.raft import ChangeMembers, GetMember, MemberStatus
 from ....fs.messages.volumes import ListVolumes
+from ....fs.permissions import SUPERUSER
 from ....fs.ports.randomness import RealRandomness
 from ...local_cluster import access
 from ...local_cluster.cluster_file import Member
@@ -46,7 +49,13 @@ async def widening_warning(session: Session, source: str, new: Access) -> str:
     limits: list[tuple[list[str], bool]] = []  # the options, and whether ``new`` retains the limit
     if old.volume:
         limits.append((await _root_option(session, old), new.root == old.root))
-    if old.uid != ANY_USER:
+    if old.uid == ANY_BUT_ROOT:
+        limits.append((["--shared"], new.uid not in (ANY_USER, SUPERUSER)))
+    elif old.is_personal:
+        users = (await session.call(ListPeople())).users
+        name = next(user.name for user in users if user.uid == old.uid)
+        limits.append((["--user", name], new.uid == old.uid))
+    elif old.uid != ANY_USER:
         user = f"{old.uid}:{','.join(map(str, old.groups))}".removesuffix(":")
         limits.append((["--user", user], new.uid == old.uid and {*new.groups} <= {*old.groups}))
     if old.read_only:
@@ -59,6 +68,8 @@ async def widening_warning(session: Session, source: str, new: Access) -> str:
         return ""
     command = ["tidefs", "access", "add", source, new.name]
     command += [word for option, _ in limits for word in option]
+    if not any(option[0] != "--for" for option, _ in limits):
+        command.append("--trusted")
     result = "" if new.is_limited else "; the new token grants unlimited access"
     return (
         f"warning: these limits of {new.name} were removed: {_shown(removed)}{result}\n"

@@ -18,8 +18,8 @@ from ....fs.attributes import Attributes, referral_epoch
 from ....fs.barriers import confined_mode
 from ....fs.coverage import parent_of
 from ....fs.errors import Code, TideError
-from ....fs.messages.access import ANY_USER
 from ....fs.messages.meta import GetXattr, ListXattrs, Lookup, RemoveXattr
+from ....fs.messages.own_access import ANY_BUT_ROOT, ANY_USER
 from ....fs.messages.volumes import ListVolumes, Volume
 from ....fs.permissions import SEARCH, SUPERUSER, WRITE, User
 from ....fs.snapshot_inodes import DIRECTORY, inode_in, split
@@ -49,7 +49,7 @@ def acting_user(limits: Limits, *, as_user: bool) -> User:
     """The user whose files a clone may have: the caller, or the only user of this machine."""
     if as_user and not is_superuser():
         return current_user()
-    if limits.uid is None or limits.uid == ANY_USER:
+    if limits.uid is None or limits.uid in (ANY_USER, ANY_BUT_ROOT):
         return User(SUPERUSER, ())
     return User(limits.uid, limits.groups)
 

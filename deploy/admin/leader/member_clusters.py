@@ -13,9 +13,9 @@ from ....fs.access.keyring import Keyring, Limits, keyring_directory, limits_in
 from ....fs.access.local_identity import local_identities
 from ....fs.addresses import tcp_address
 from ....fs.errors import Code, TideError
-from ....fs.messages.access import ANY_USER
 from ....fs.messages.hello import METASERVER
 from ....fs.messages.meta import Status
+from ....fs.messages.own_access import ANY_BUT_ROOT, ANY_USER
 from ....fs.messages.referrals import Contact
 from ....fs.ports.network_real import is_loopback, parse_address
 from ...terminal.exits import Failure
@@ -136,9 +136,14 @@ def _options_for(limits: Limits, volume: str) -> list[str]:
     options = ["--volume", volume or "VOLUME"] if limits.volume else []
     if limits.read_only:
         options.append("--read-only")
-    if limits.uid not in (None, ANY_USER):
+    if limits.uid == ANY_BUT_ROOT:
+        options.append("--shared")
+    elif limits.gid is not None:
+        options += ["--user", "USER"]
+    elif limits.uid not in (None, ANY_USER):
         groups = ",".join(map(str, limits.groups))
         options += ["--user", f"{limits.uid}:{groups}".rstrip(":")]
+    options = options or ["--trusted"]
     if limits.until_s:
         hours = max(1, (limits.until_s - int(time.time())) // HOUR_S)
         options += ["--for", f"{hours}h" if hours < 2 * DAY_H else f"{hours // DAY_H}d"]

@@ -1,26 +1,17 @@
 """``tidefs access``: grant or revoke the access of machines, and issue identities."""
 
-import os
-import pwd
 import re
-import time
 from collections.abc import Sequence
-from contextlib import suppress
 from pathlib import Path
 
 import click
 
 from ....fs.addresses import plain_host
-from ....fs.attributes import Kind
 from ....fs.errors import Code, TideError
 from ....fs.escapes import on_one_line
-from ....fs.messages.access import ANY_USER, Access, ListAccess, RemoveAccess
+from ....fs.messages.access import Access, ListAccess, RemoveAccess
 from ....fs.messages.authority import KEY_ID_BYTES, Readmit, Replacement
 from ....fs.messages.hello import CHUNKSERVER, METASERVER
-from ....fs.messages.meta import GetAttributes
-from ....fs.messages.names import GetNames
-from ....fs.messages.volumes import ListVolumes
-from ....fs.snapshot_inodes import is_in_snapshot
 from ...admin.access.authority_replacement import (
     ListChangedError,
     describe,
@@ -29,24 +20,19 @@ from ...admin.access.authority_replacement import (
     survey,
 )
 from ...admin.access.enrolment import (
-    authorise,
-    check_has_ports,
     check_identity,
-    reach_limit,
     with_leader,
 )
 from ...admin.access.identities import issue_identities
-from ...admin.leader.paths import NO_SUCH_PATH, directory_path, inode_at
 from ...admin.leader.rpc_client import run_with_client
 from ...admin.leader.session import Session
 from ...admin.leader.target import Target, connection_settings_of, observer_of
-from ...admin.volumes import named
 from ...local_cluster import access as files
 from ...local_cluster.cluster import Cluster, open_cluster
 from ...local_cluster.cluster_directory import locked
-from ...local_cluster.cluster_file import new_server_id
 from ...terminal.console import confirm, count, echo, shell_word, table
 from ...terminal.exits import Exit, Failure
+from .access_grants import add, list_all, set_limits
 from .common import print_lines, source_argument, yes_option
 
 _CODE = re.compile(rf"([a-z]+)-([0-9a-f]{{16}})-([0-9a-f]{{{2 * KEY_ID_BYTES}}})")
@@ -142,13 +128,6 @@ def readmit(source: str, code: str) -> None:
     click.echo(f"the key is recorded: the {request.role} renews its certificate when it connects")
 
 
-_TIME = re.compile(r"(\d{1,5})([hd])")
-_HOURS = {"h": 1, "d": 24}
-_IDS = re.compile(r"\d{1,10}(:\d{1,10}(,\d{1,10})*)?", re.ASCII)
-ID_MAX = 2**32 - 2
-"""The next value is -1, which means "no user" or "no group" (chown(2))."""
-
-
 @click.group("access")
 def access() -> None:
     """Grant or revoke the access of other machines and users.
@@ -158,11 +137,10 @@ def access() -> None:
     """
 
 
-access.add_command(replace_authority)
-access.add_command(readmit)
+for _subcommand in (add, set_limits, list_all, replace_authority, readmit):
+    access.add_command(_subcommand)
 
 _directory = click.argument("directory", metavar="DIR", type=click.Path(path_type=Path))
-_name = click.argument("name", metavar="NAME")
 
 
 @access.command()
@@ -247,186 +225,8 @@ def issue(directory: Path, configs: tuple[str, ...]) -> None:
     )
 
 
-@access.command()
-@source_argument
-@_name
-@click.option(
-    "--for",
-    "duration",
-    metavar="TIME",
-    help="Let the access expire after TIME, in hours or days, such as 12h or 30d. Default: no"
-    " expiry.",
-)
-@click.option(
-    "--volume",
-    metavar="NAME",
-    help="Restrict the machine to the volume NAME. Cannot be combined with --path.",
-)
-@click.option(
-    "--path",
-    metavar="DIR",
-    help="Restrict the machine to the directory tree DIR, given as a path from the root of the"
-    " file system, not from a mount point. Cannot be combined with --volume.",
-)
-@click.option("--read-only", is_flag=True, help="Restrict the machine to read-only access.")
-@click.option(
-    "--user",
-    metavar="USER",
-    help="Restrict all users of the machine, including root, to the permissions of USER: an"
-    " account on this machine, or UID[:GID[,GID...]].",
-)
-def add(
-    source: str,
-    name: str,
-    duration: str | None,
-    volume: str | None,
-    path: str | None,
-    read_only: bool,
-    user: str | None,
-) -> None:
-    """Grant a machine, or another user of this one, access to a cluster.
-
-    SOURCE is the cluster directory, or metaserver addresses (host:port, comma-separated). NAME is a
-    name of your choice for the machine. If NAME already has access, that access is revoked, and the
-    new access has only the limits that you give again. A warning names each limit that is removed.
-
-    The command prints a `tidefs mount` command to run on the machine. The token in it is valid
-    once; the machine exchanges it for an identity, which it stores. Without options, the machine
-    has unlimited access and can act as any user.
-    """
-    if volume is not None and path is not None:
-        raise click.UsageError("give either --volume or --path")
-    if path == "":
-        raise click.UsageError("--path is empty: give a directory, such as /projects/web")
-    target = Target(source)
-    check_has_ports(target)
-    until_s = 0 if duration is None else int(time.time()) + _seconds(duration)
-    uid, groups = (ANY_USER, []) if user is None else _user(user)
-
-    async def work(session: Session) -> str:
-        limit = 0 if volume is None else (await named(session, volume)).root
-        access = Access(
-            new_server_id(),
-            name,
-            until_s,
-            volume=limit if path is None else -await _directory_at(session, path),
-            read_only=read_only,
-            uid=uid,
-            groups=groups,
-        )
-        return await authorise(session, target, access)
-
-    invitation = with_leader(target, work)
-    click.echo(f"on {name}, once:  tidefs mount {shell_word(invitation)} MOUNTPOINT")
-    click.echo(f"later:  tidefs mount {shell_word(invitation.partition('@')[2])} MOUNTPOINT")
-    if limit := reach_limit(target):
-        echo(limit)
-
-
-async def _directory_at(session: Session, path: str) -> int:
-    """Return the inode of the directory to which an access is to be limited."""
-    await session.call(GetNames([]))  # fails until the metaservers can enforce the limit
-    try:
-        inode = await inode_at(session, path)
-    except TideError as error:
-        if error.code not in NO_SUCH_PATH:
-            raise
-        raise Failure(
-            Exit.FAILURE,
-            f"{path}: no such directory; give the path from the root of the file system",
-        ) from None
-    if is_in_snapshot(inode):
-        raise Failure(
-            Exit.FAILURE, f"{path} is in a snapshot or in the trash: give a live directory"
-        )
-    if (await session.call(GetAttributes(inode))).attributes.kind is not Kind.DIRECTORY:
-        raise Failure(Exit.FAILURE, f"{path} is not a directory; symbolic links are not followed")
-    return inode
-
-
-def _user(name: str) -> tuple[int, list[int]]:
-    """The uid and all gids of an account of this machine, or of ``UID[:GID[,GID...]]``."""
-    with suppress(KeyError, ValueError):
-        return _ids_of(pwd.getpwnam(name))
-    if not _IDS.fullmatch(name):
-        raise click.BadParameter(
-            f"{name!r}: this machine has no such user; without an account give UID or UID:GID"
-        )
-    uid, *gids = map(int, re.split("[:,]", name))
-    if max([uid, *gids]) > ID_MAX:
-        raise click.BadParameter(f"{name!r}: a uid or a gid is at most {ID_MAX}")
-    if gids:
-        return uid, sorted(set(gids))
-    with suppress(KeyError):
-        return _ids_of(pwd.getpwuid(uid))
-    echo(
-        f"user {uid} has no account here, so its only group is {uid}; for others: --user {uid}:GID"
-    )
-    return uid, [uid]
-
-
-def _ids_of(account: pwd.struct_passwd) -> tuple[int, list[int]]:
-    return account.pw_uid, sorted(os.getgrouplist(account.pw_name, account.pw_gid))
-
-
-def _seconds(text: str) -> int:
-    found = _TIME.fullmatch(text)
-    if found is None or not int(found[1]):
-        raise click.BadParameter(f"{text!r}: give hours or days, such as 12h or 30d")
-    return int(found[1]) * _HOURS[found[2]] * 3600
-
-
-@access.command("list")
-@source_argument
-def list_all(source: str) -> None:
-    """List the machines that have access, with expiry times and restrictions.
-
-    SOURCE is the cluster directory, or metaserver addresses (host:port, comma-separated).
-    """
-    target = Target(source)
-    check_identity(target)
-    rows = with_leader(target, _rows)
-    click.echo("\n".join(table(rows)) if rows else "no other machine has access")
-
-
-async def _rows(session: Session) -> list[list[str]]:
-    names = {volume.root: volume.name for volume in (await session.call(ListVolumes())).volumes}
-    rows = []
-    for record in (await session.call(ListAccess())).accesses:
-        path = await directory_path(session, record.directory) if record.directory else ""
-        rows.append([record.name, _described(record), _limits(record, names, path)])
-    return rows
-
-
 def _all(target: Target) -> list[Access]:
     return with_leader(target, lambda session: session.call(ListAccess())).accesses
-
-
-def _described(access: Access) -> str:
-    until = time.strftime("%Y-%m-%d %H:%M", time.localtime(access.until_s))
-    if 0 < access.until_s <= time.time():
-        return f"had access until {until}"
-    ends = f"until {until}" if access.until_s else "until it is removed"
-    if access.is_invitation:
-        return f"admits machines with servers {ends}"
-    return f"has not used its token; {ends}" if access.token else f"has access {ends}"
-
-
-def _limits(access: Access, volumes: dict[int, str], path: str) -> str:
-    """Describe the restrictions of an access. ``path``: the directory to which it is limited."""
-    parts = []
-    if access.directory:
-        parts.append(f"directory {on_one_line(path) or 'that was removed or is not mounted'}")
-    elif access.volume:
-        parts.append(f"volume {volumes.get(access.volume, 'that was removed')}")
-    if access.uid != ANY_USER:
-        parts.append(f"as user {access.uid}")
-    if access.read_only:
-        parts.append("read-only")
-    if access.servers:
-        roles = dict.fromkeys(role for role, _ in access.servers)
-        parts.append(f"everything, and runs a {' and a '.join(roles)}")
-    return ", ".join(parts) or "everything"
 
 
 @access.command()

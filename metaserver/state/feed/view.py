@@ -14,10 +14,12 @@ from ....fs.access.rights import HiddenError
 from ....fs.attributes import Attributes, Kind
 from ....fs.errors import Code
 from ....fs.limits import FEED_PATH_MAX_BYTES
-from ....fs.messages.access import ANY_USER, Access
+from ....fs.messages.access import Access
+from ....fs.messages.own_access import ANY_USER
 from ....fs.permissions import READ, SEARCH, SUPERUSER, User, permits
 from ..ancestry import DEPTH_MAX
 from ..machine import State
+from ..machine_users import users_of
 from ..path_rights import PathRights
 from ..tables.feeds import DirectoryState, EntryState, Recorded
 from .recording import present_state
@@ -83,9 +85,7 @@ class View:
         self._known: dict[int, ViewedDirectory] = {}
         access = watcher.access
         is_anyone = access is None or access.uid == ANY_USER
-        self._machine_user = (
-            None if access is None or is_anyone else User(access.uid, access.groups)
-        )
+        self._machine_user = None if access is None or is_anyone else users_of(access)
 
     def advance(self, event: Recorded) -> None:
         """Move the view past its next event."""
@@ -186,8 +186,8 @@ class View:
         entries = None if state.acl is None else acl.decode(state.acl)
         return permits(user, wanted, shown, entries) and (
             self._machine_user is None
-            or self._machine_user.owns(shown)
-            or permits(self._machine_user, wanted, shown, entries)
+            or self._machine_user.has_user(shown.uid)
+            or self._machine_user.permits(wanted, shown, entries)
         )
 
 

@@ -23,6 +23,7 @@ from . import (  # noqa: F401
     link,
     lock,
     moves,
+    people,
     publish,
     quotas,
     recovery,

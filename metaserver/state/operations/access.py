@@ -7,11 +7,12 @@ from msgspec.structs import replace
 
 from ....fs.codec import Buffer
 from ....fs.errors import Code, TideError
-from ....fs.messages.access import Access, AddAccess, RemoveAccess
+from ....fs.messages.access import Access, AddAccess, RemoveAccess, SetLimits
 from ....fs.messages.authority import KEY_ID_BYTES, KeyRecord, Phase, Succession
 from ....fs.messages.base import Done, Message
 from ....fs.messages.hello import CHUNKSERVER, CLIENT, METASERVER
-from ....fs.replicated_limits import ACCESS_NAME_MAX, ACCESSES_MAX
+from ....fs.messages.own_access import ANY_BUT_ROOT
+from ....fs.replicated_limits import ACCESS_NAME_MAX, ACCESSES_MAX, TOKEN_VALID_S
 from ..effects import AccessChanged, Context
 from ..entries import (
     AdvanceReplacement,
@@ -47,9 +48,67 @@ def secure_cluster(tables: Tables, request: SecureCluster, payload: Buffer) -> P
 def add_access(tables: Tables, request: AddAccess, payload: Buffer) -> Perform:
     """Apply ``AddAccess``."""
     check_new_access(tables, request.access)
-    if request.access.directory:
-        tables.inodes.linked_directory(request.access.directory)
-    return decide_access(tables, request.access)
+    put = decide_access(tables, _with_valid_limits(tables, request.access))
+
+    def perform(context: Context) -> Message | TideError:
+        reply = put(context)
+        limit_token(tables, request.access.number, context)
+        return reply
+
+    return perform
+
+
+def limit_token(tables: Tables, number: int, context: Context) -> None:
+    """Let the token of an access expire, if it has one."""
+    access = tables.accesses.get(number)
+    if access is not None and access.token:
+        until_s = context.time_ns // 10**9 + TOKEN_VALID_S
+        tables.accesses.put(replace(access, token_until_s=until_s))
+
+
+@operation(SetLimits)
+def set_limits(tables: Tables, request: SetLimits, payload: Buffer) -> Perform:
+    """Apply ``SetLimits``."""
+    before = tables.accesses.get(request.access.number)
+    if before is None:
+        raise TideError(Code.NO_ENTRY, f"no machine {request.access.name!r} has access")
+    if before.servers or before.is_invitation:
+        raise TideError(
+            Code.INVALID, f"{before.name} is for servers, which have all data: it takes no limits"
+        )
+    wanted = request.access
+    if wanted.directory != before.directory or not wanted.directory:
+        wanted = _with_valid_limits(tables, wanted)
+    else:  # the directory may have been removed
+        wanted = replace(
+            _with_valid_limits(tables, replace(wanted, volume=0)), volume=wanted.volume
+        )
+    after = replace(before, **{field: getattr(wanted, field) for field in _LIMITS})
+
+    def perform(context: Context) -> Message:
+        tables.accesses.put(after)
+        is_same = replace(after, until_s=before.until_s) == before
+        context.effects.append(AccessChanged(() if is_same else (after.number,)))
+        return Done()
+
+    return perform
+
+
+_LIMITS = ("until_s", "volume", "read_only", "uid", "groups", "gid")
+
+
+def _with_valid_limits(tables: Tables, access: Access) -> Access:
+    """Check the directory, and give a personal machine the groups of its user."""
+    if access.directory:
+        tables.inodes.linked_directory(access.directory)
+    if access.uid < ANY_BUT_ROOT:
+        raise TideError(Code.INVALID, f"user {access.uid}")
+    if not access.is_personal:
+        return access
+    for user in tables.people.users():
+        if user.uid == access.uid and not user.is_removed:
+            return replace(access, gid=user.gid, groups=list(user.groups))
+    raise TideError(Code.NO_ENTRY, f"the cluster has no user {access.uid}")
 
 
 def check_new_access(tables: Tables, access: Access) -> None:
@@ -73,7 +132,7 @@ def decide_access(tables: Tables, access: Access) -> Perform:
 
     def perform(context: Context) -> Message:
         if before is not None and before.number != access.number:
-            _remove(tables, before)
+            remove_machine(tables, before)
         tables.accesses.put(access)
         context.effects.append(AccessChanged())
         return Done()
@@ -91,7 +150,7 @@ def remove_access(tables: Tables, request: RemoveAccess, payload: Buffer) -> Per
     check_no_member(tables, found)
 
     def perform(context: Context) -> Message:
-        _remove(tables, found)
+        remove_machine(tables, found)
         context.effects.append(AccessChanged())
         return Done()
 
@@ -105,11 +164,11 @@ def repeat_revocations(tables: Tables, request: RepeatRevocations, context: Cont
         if (found := tables.accesses.get(number)) is not None:
             with suppress(TideError):
                 check_no_member(tables, found)
-                _remove(tables, found)
+                remove_machine(tables, found)
     context.effects.append(AccessChanged())
 
 
-def _remove(tables: Tables, access: Access) -> None:
+def remove_machine(tables: Tables, access: Access) -> None:
     """Remove an access with its keys, and record a machine that knows the authority's key."""
     tables.accesses.revoke(access)
     if access.receipt:  # the machine knows the invitation with which it has joined

@@ -43,7 +43,7 @@ def use_token(tables: Tables, request: UseToken, payload: Buffer) -> Perform:
         raise TideError(
             Code.INVALID, "this token is for `tidefs mount`; `tidefs invite` gives one for servers"
         )
-    admitted = replace(found, token=b"", receipt=receipt)
+    admitted = replace(found, token=b"", receipt=receipt, token_until_s=0)
     unused = [] if joiner is None else _of_failed_joins(tables, accesses, joiner)
     if joiner is not None and found.is_invitation:
         others = [access for access in accesses if access not in unused]
@@ -52,7 +52,9 @@ def use_token(tables: Tables, request: UseToken, payload: Buffer) -> Perform:
         decide_access(tables, admitted)
 
     def perform(context: Context) -> Message | TideError:
-        if 0 < found.until_s <= context.time_ns // 10**9:
+        if any(
+            0 < end_s <= context.time_ns // 10**9 for end_s in (found.until_s, found.token_until_s)
+        ):
             command = "access add" if joiner is None else "invite"
             return TideError(
                 Code.ACCESS_DENIED, f"this token has expired: `tidefs {command}` gives a new one"

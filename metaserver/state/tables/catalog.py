@@ -29,6 +29,7 @@ from .dentries import Names
 from .feeds import Feeds
 from .inline_data import InlineData
 from .inodes import Inodes
+from .people import PeopleTable
 from .quotas import Quotas
 from .recovery import BackupPins, NamedTerms, Recoveries
 from .referrals import MoveRecords, VolumeStates
@@ -86,6 +87,7 @@ class Tables:
         self.kv = kv
         self.totals = self._new_totals() if packed is None else Totals(*unpack_stored(packed))
         self.volumes = Volumes(kv, self.totals)
+        self.people = PeopleTable(kv)
         self.volume_states = VolumeStates(kv)
         self.volume_roles = self.roles_class(kv)
         self.moves = MoveRecords(kv)

@@ -11,12 +11,15 @@ from collections.abc import Iterable
 from typing import NamedTuple
 
 from ....fs.codec import Buffer, pack, unpack_stored
-from ....fs.messages.access import ANY_USER, Access
-from ....fs.messages.trash import Actor
+from ....fs.messages.access import Access
+from ....fs.messages.own_access import ANY_BUT_ROOT, ANY_USER
+from ....fs.messages.trash import NO_USER, Actor
+from ....fs.permissions import SUPERUSER
 from .. import keys
 from ..earlier.trash_bins import Bins
 from ..effects import Context
 from ..kv import KeyValue
+from ..machine_users import NOBODY_ID
 from .dentries import Dentry
 from .inode import Inode
 from .inodes import Inodes
@@ -105,10 +108,14 @@ class Trash:
 
     def attested(self, payload: Buffer, machine: Access | None) -> Buffer:
         """The payload that states an ``Actor``. A machine that is limited to a user acts as that
-        user, whatever it states."""
+        user, whatever it states, and a shared one never as root."""
         if machine is None or machine.uid == ANY_USER:
             return payload
-        return b"".join(Actor(Actor.of(payload).process, machine.uid).payload())
+        stated = Actor.of(payload)
+        if machine.uid == ANY_BUT_ROOT:
+            uid = NOBODY_ID if stated.uid in (NO_USER, SUPERUSER) else stated.uid
+            return b"".join(Actor(stated.process, uid).payload())
+        return b"".join(Actor(stated.process, machine.uid).payload())
 
     def record_removal(
         self,

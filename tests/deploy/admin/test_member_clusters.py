@@ -3,7 +3,7 @@
 import pytest
 from tidefs.deploy.admin.leader.member_clusters import Applicant, lacks_access
 from tidefs.fs.access.keyring import Limits
-from tidefs.fs.messages.access import ANY_USER
+from tidefs.fs.messages.own_access import ANY_USER
 from tidefs.fs.messages.referrals import Contact
 
 MEMBER = Contact("other", ["tcp:other:1"], True, "/srv/other")

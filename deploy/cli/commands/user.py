@@ -1,0 +1,184 @@
+"""``tidefs user``: the users and groups of a cluster."""
+
+import grp
+import pwd
+from contextlib import suppress
+
+import click
+
+from ....fs.errors import Code, TideError
+from ....fs.messages.access import ListAccess
+from ....fs.messages.people import (
+    AddPerson,
+    ListPeople,
+    NewId,
+    People,
+    Person,
+    RemovePerson,
+    SetGroups,
+)
+from ....fs.replicated_limits import PERSON_ID_MAX
+from ...admin.access.enrolment import with_leader
+from ...admin.leader.session import Session
+from ...admin.leader.target import Target
+from ...terminal.console import confirm, shell_word, table
+from ...terminal.exits import Exit, Failure
+from .common import json_option, print_json, print_lines, source_argument, yes_option
+
+_name = click.argument("name", metavar="NAME")
+_GROUPS_HELP = (
+    "Group names, separated by commas. A new group gets the id of the local group of its name if"
+    " that is free; NAME:ID gives the id."
+)
+
+
+@click.group()
+def user() -> None:
+    """Manage the users and groups of a cluster.
+
+    A machine that is enrolled with `tidefs access add --user NAME` acts as that user, whatever the
+    local ids. SOURCE is the cluster directory, or metaserver addresses (host:port,
+    comma-separated).
+    """
+
+
+@user.command()
+@source_argument
+@_name
+@click.option("--groups", metavar="GROUP,...", default="", help=_GROUPS_HELP)
+@click.option(
+    "--id",
+    "uid",
+    type=click.IntRange(1, PERSON_ID_MAX),
+    metavar="N",
+    help="The user id, for one who has files already. Default: that of the local account NAME if it"
+    " is free, or else a new one.",
+)
+def add(source: str, name: str, groups: str, uid: int | None) -> None:
+    """Add a user, with a primary group of the same name.
+
+    SOURCE is the cluster directory, or metaserver addresses (host:port, comma-separated).
+    """
+    wanted = NewId(name, uid or 0, is_required=uid is not None)
+    if uid is None:
+        with suppress(KeyError, ValueError):
+            wanted = NewId(name, pwd.getpwnam(name).pw_uid)
+    target = Target(source)
+    request = AddPerson(wanted, _local_group(name).number, _groups(groups))
+    click.echo(_change(target, request))
+    click.echo(
+        f"enrol a machine:  tidefs access add {shell_word(target.name)} MACHINE --user {name}"
+    )
+
+
+@user.command("set")
+@source_argument
+@_name
+@click.option("--groups", metavar="GROUP,...", required=True, help=f"All groups. {_GROUPS_HELP}")
+def set_groups(source: str, name: str, groups: str) -> None:
+    """Replace the groups of a user.
+
+    SOURCE is the cluster directory, or metaserver addresses (host:port, comma-separated). The
+    change applies at once to the user's personal machines, also to running mounts.
+    """
+    click.echo(_change(Target(source), SetGroups(name, _groups(groups))))
+
+
+@user.command()
+@source_argument
+@_name
+@yes_option
+def remove(source: str, name: str, yes: bool) -> None:
+    """Remove a user, and revoke the user's personal machines.
+
+    SOURCE is the cluster directory, or metaserver addresses (host:port, comma-separated). The
+    user's files stay, and no other user gets the id. `tidefs user add` with the same name gives
+    them back.
+    """
+    target = Target(source)
+
+    async def machines(session: Session) -> list[str]:
+        uids = [one.uid for one in (await session.call(ListPeople())).users if one.name == name]
+        accesses = (await session.call(ListAccess())).accesses
+        return [one.name for one in accesses if one.is_personal and one.uid in uids]
+
+    if names := ", ".join(with_leader(target, machines)):
+        confirm([f"These machines lose access, and cannot send unsent work: {names}."], yes=yes)
+    with_leader(target, lambda session: session.call(RemovePerson(name)))
+    click.echo(f"{name} is removed; the user's files stay")
+
+
+@user.command("list")
+@source_argument
+@json_option
+def list_all(source: str, as_json: bool) -> None:
+    """List the users and groups, with their ids.
+
+    SOURCE is the cluster directory, or metaserver addresses (host:port, comma-separated).
+    """
+    people = with_leader(Target(source), lambda session: session.call(ListPeople()))
+    users = [one for one in people.users if not one.is_removed]
+    members: dict[int, list[str]] = {group.gid: [] for group in people.groups}
+    for one in users:
+        for gid in one.groups:
+            members[gid].append(one.name)
+    names = {group.gid: group.name for group in people.groups}
+    if as_json:
+        print_json(
+            {
+                "users": [
+                    {
+                        "name": one.name,
+                        "id": one.uid,
+                        "group_id": one.gid,
+                        "groups": sorted(names[gid] for gid in one.groups),
+                    }
+                    for one in users
+                ],
+                "groups": [
+                    {"name": group.name, "id": group.gid, "members": members[group.gid]}
+                    for group in people.groups
+                ],
+            }
+        )
+    elif users:
+        rows = [[one.name, str(one.uid), _group_list(one, names)] for one in users]
+        print_lines(table([["USER", "ID", "GROUPS"], *rows]))
+    else:
+        click.echo("the cluster has no users: `tidefs user add` adds one")
+
+
+def _change(target: Target, request: AddPerson | SetGroups) -> str:
+    async def work(session: Session) -> tuple[Person, People]:
+        return await session.call(request), await session.call(ListPeople())
+
+    try:
+        person, people = with_leader(target, work)
+    except TideError as error:
+        if error.code is Code.INVALID:
+            raise Failure(Exit.USAGE, error.detail) from None
+        raise
+    groups = _group_list(person, {group.gid: group.name for group in people.groups})
+    return f"{person.name} has the id {person.uid}, and the groups {groups}"
+
+
+def _group_list(person: Person, names: dict[int, str]) -> str:
+    gids = sorted(person.groups, key=lambda gid: (gid != person.gid, names[gid]))
+    return ", ".join(f"{names[gid]} ({gid})" for gid in gids)
+
+
+def _groups(text: str) -> list[NewId]:
+    found = []
+    for word in text.replace(",", " ").split():
+        name, colon, number = word.partition(":")
+        if colon and not (number.isdecimal() and len(number) <= len(str(PERSON_ID_MAX))):
+            raise click.BadParameter(f"{word!r}: give NAME or NAME:ID", param_hint="--groups")
+        found.append(NewId(name, int(number), is_required=True) if colon else _local_group(name))
+    return found
+
+
+def _local_group(name: str) -> NewId:
+    try:
+        return NewId(name, grp.getgrnam(name).gr_gid)
+    except (KeyError, ValueError):
+        return NewId(name)
