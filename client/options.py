@@ -1,5 +1,6 @@
 """The ``-o`` options of a mount, from text. Does no I/O."""
 
+import posixpath
 import re
 import shlex
 from collections.abc import Callable, Iterable
@@ -54,6 +55,8 @@ class MountOptions(NamedTuple):
     """Whether the user chose the mode. Otherwise the mode of the volume takes precedence."""
     volume: str = ""
     """The volume to mount; empty: the whole file system."""
+    path: str = ""
+    """The directory to mount, from the root of the volume or of all that this machine may use."""
     snapshot: str = ""
     """PATH@NAME of the snapshot to mount; empty: the live files."""
     timeout_ms: int | None = None
@@ -103,6 +106,11 @@ class MountOptions(NamedTuple):
     disk_cache_bytes: int = DISK_CACHE_BYTES
     append_time: AppendTime = AppendTime.PROMPT
 
+    @property
+    def subtree(self) -> str:
+        """What is mounted, as a key. The name of a volume has no slash."""
+        return self.volume + self.path
+
 
 class SnapshotName(NamedTuple):
     """A directory, from the root of the file system, and the name of one of its snapshots."""
@@ -145,6 +153,12 @@ def _at_least(smallest_bytes: int) -> Callable[[str], int]:
 
 
 parse_disk_cache_size = _at_least(DISK_CACHE_MIN_BYTES)
+
+
+def _subdirectory(text: str) -> str:
+    if not text.isprintable():
+        raise TideError(Code.INVALID, f"{text!r} is not printable text: rename the directory")
+    return posixpath.normpath("/" + text.lstrip("/")).rstrip("/")
 
 
 def _positive_duration(text: str) -> int:
@@ -238,6 +252,7 @@ OPTIONS: dict[str, _Option] = {
         "strict (sequential), nfs (close-to-open), afs (session), coda or uncached; same as --mode",
     ),
     "volume": _Option("volume", str, None, "mount only the volume with this name"),
+    "path": _Option("path", _subdirectory, None, "mount only this directory; same as --path"),
     "snapshot": _Option(
         "snapshot", _snapshot, None, "mount the snapshot PATH@NAME, read-only; same as --snapshot"
     ),
@@ -380,6 +395,7 @@ _TOGETHER = {"soft", "timeout"}
 """These options set the same field, and can be combined; ``timeout`` takes precedence."""
 
 _NOT_WITH_SNAPSHOT = {
+    "path": "the snapshot names its directory",
     "mode": "a snapshot never changes, so it has no consistency mode",
     "inotify": "a snapshot never changes",
     "cache_dir": "a snapshot has no file cache; use disk_cache",
@@ -415,7 +431,7 @@ def parse_options(
         given["snapshot"] = snapshot
     for word in words:
         name, _, value = word.partition("=")
-        if name == "snapshot" and value.startswith('"') and value.endswith('"'):
+        if name in ("snapshot", "path") and value.startswith('"') and value.endswith('"'):
             value = value[1:-1]
         option = OPTIONS.get(name)
         if option is None:

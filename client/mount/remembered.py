@@ -34,8 +34,8 @@ class RememberedVolume(msgspec.Struct, frozen=True):
 
 
 class Remembered(msgspec.Struct, frozen=True):
-    """The stored record. ``addresses`` are those of the metaservers. ``volumes`` is keyed by name;
-    the empty name is the whole tree."""
+    """The stored record. ``addresses`` are those of the metaservers. ``volumes`` is keyed by
+    ``MountOptions.subtree``."""
 
     addresses: list[str] = []
     volumes: dict[str, RememberedVolume] = {}
@@ -78,7 +78,7 @@ async def compare(
     before = remembered(options, point)
     if cluster:
         shown = RememberedVolume(root, options.mode.name, options.is_mode_asked, location)
-        volumes = {**before.volumes, options.volume: shown}
+        volumes = {**before.volumes, options.subtree: shown}
         await _write(disk, before, Remembered(list(addresses), volumes, None, point=point))
     elif before.addresses and not set(addresses).intersection(before.addresses):
         raise TideError(

@@ -21,6 +21,7 @@ from ..leader.group_view import GroupObserver
 from ..leader.leader_client import LeaderClient
 from ..leader.rpc_client import ConnectionSettings, RpcClient, run_with_client
 from ..leader.target import remembered_with
+from .subdirectory import find_directory
 
 T = TypeVar("T")
 
@@ -52,11 +53,11 @@ def choose_volume(
     """
     if options.snapshot:  # it ignores the mode of the volume
         options = options._replace(is_mode_asked=True)
-    if options.is_mode_asked and not options.volume:
+    if options.is_mode_asked and not options.subtree:
         return VolumeRoot(own or ROOT, options.mode)
     earlier = _earlier(options, point)
 
-    async def query(leader: LeaderClient) -> tuple[list[Volume], Location | None]:
+    async def query(leader: LeaderClient) -> VolumeRoot:
         found = await _list_volumes(leader)
         for volume in found:
             if (
@@ -64,23 +65,32 @@ def choose_volume(
                 and volume.state is VolumeState.REFERRAL
                 and not volume.removed
             ):
-                return found, (await leader.call(GetReferral(volume.root))).location
+                location = (await leader.call(GetReferral(volume.root))).location
+                return VolumeRoot(location.root, options.mode, location)
             if volume.name == options.volume and not (volume.removed or options.snapshot):
                 await _check_reachable(leader, volume)
-        return found, None
+        return await _below(leader, _among(found, options, own), options, found)
 
     settings = ConnectionSettings(identity=identity)
     try:
-        listed, location = _ask(addresses, settings, query, is_brief=earlier is not None)
+        return _ask(addresses, settings, query, is_brief=earlier is not None)
     except TideError as error:
         if failure_of(error).exit_code != Exit.UNREACHABLE:
             raise
         if earlier is None:
             raise _first_needs_server(options, error) from None
         return earlier
-    if location is not None:
-        return VolumeRoot(location.root, options.mode, location)
-    return _among(listed, options, own)
+
+
+async def _below(
+    leader: LeaderClient, top: VolumeRoot, options: MountOptions, volumes: list[Volume]
+) -> VolumeRoot:
+    """Descend to ``options.path``. The mode is that of the directory's volume."""
+    root, entered = await find_directory(leader, top.root, options.path, volumes)
+    if entered is None:
+        return top._replace(root=root)
+    mode = _mode_of(entered) if entered.mode and not options.is_mode_asked else top.mode
+    return VolumeRoot(root, mode, top.location, entered)
 
 
 async def _check_reachable(leader: LeaderClient, volume: Volume) -> None:
@@ -129,24 +139,26 @@ def root_in_member(
     earlier = _earlier(options, point)
     settings = ConnectionSettings(location.contact.cluster, route.identity)
 
-    async def query(leader: LeaderClient) -> Volume | None:
-        for volume in await _list_volumes(leader):
+    async def query(leader: LeaderClient) -> VolumeRoot | None:
+        volumes = await _list_volumes(leader)
+        for volume in volumes:
             if volume.root == location.root and not volume.removed:
                 if not options.snapshot:
                     await _check_reachable(leader, volume)
-                return volume
+                is_fixed = options.is_mode_asked or options.snapshot
+                mode = _mode_of(volume) if volume.mode and not is_fixed else options.mode
+                top = VolumeRoot(location.root, mode, location, volume)
+                return await _below(leader, top, options, volumes)
         return None
 
     try:
-        volume = _ask(route.addresses, settings, query, is_brief=earlier is not None)
+        found = _ask(route.addresses, settings, query, is_brief=earlier is not None)
     except TideError as error:
         if earlier is None or failure_of(error).exit_code != Exit.UNREACHABLE:
             raise
-        return VolumeRoot(location.root, earlier.mode, location)
-    if volume is not None:
-        is_fixed = options.is_mode_asked or options.snapshot
-        mode = _mode_of(volume) if volume.mode and not is_fixed else options.mode
-        return VolumeRoot(location.root, mode, location, volume)
+        return VolumeRoot(earlier.root if options.path else location.root, earlier.mode, location)
+    if found is not None:
+        return found
     raise Failure(
         Exit.FAILURE,
         f"the member cluster {location.contact.name} has no volume {location.volume} that this"
@@ -204,7 +216,7 @@ def _among(listed: list[Volume], options: MountOptions, own: int) -> VolumeRoot:
 def _earlier(options: MountOptions, point: str) -> VolumeRoot | None:
     """Return the root and mode of an earlier mount on this point, if they can be mounted
     offline."""
-    shown = remembered(options, point).volumes.get(options.volume)
+    shown = remembered(options, point).volumes.get(options.subtree)
     if shown is None:
         return None
     if options.is_mode_asked:
@@ -224,9 +236,10 @@ def _first_needs_server(options: MountOptions, error: TideError) -> TideError:
     """For a mode that can work offline, add to the error that the first mount needs a server."""
     if not options.mode.disconnects:
         return error
+    subtree = options.path or f"volume {options.volume}"
     return TideError(
         error.code,
-        f"{error.detail}; volume {options.volume} was not mounted here before in mode"
+        f"{error.detail}; {subtree} was not mounted here before in mode"
         f" {options.mode.name}: the first mount needs a server",
     )
 

@@ -186,6 +186,12 @@ def take_over_in_background(
     help="Mount only this volume (see `tidefs volume`). Default: the whole file system.",
 )
 @click.option(
+    "--path",
+    metavar="DIR",
+    help="Mount only the directory DIR, such as /projects/web. DIR starts at the root of the file"
+    " system, of the --volume, or of what this machine may use.",
+)
+@click.option(
     "--snapshot",
     metavar="PATH@NAME",
     help="Mount the snapshot NAME of the directory PATH, read-only, with the inode numbers of the"
@@ -217,6 +223,7 @@ def mount(
     mount_point: str,
     mode: str | None,
     volume: str | None,
+    path: str | None,
     snapshot: str | None,
     words: tuple[str, ...],
     takeover: bool,
@@ -232,10 +239,11 @@ def mount(
     """Mount the file system. Arguments are validated before anything is created or started."""
     words = tuple(split_words(words))
     if REMOUNT in words:
-        _remount(mount_point, words, takeover, mode=mode, volume=volume, snapshot=snapshot)
+        _remount(
+            mount_point, words, takeover, mode=mode, volume=volume, path=path, snapshot=snapshot
+        )
         return
-    named = [] if volume is None else [f"volume={volume}"]
-    words = (*without_implied(words, os.geteuid(), os.getegid()), *named)
+    words = (*without_implied(words, os.geteuid(), os.getegid()), *_subtree_words(volume, path))
     options = _options(words, mode, snapshot, unless_told)
     token, source_text = split_token(source_text)
     source = parse_source(source_text)
@@ -286,6 +294,13 @@ def mount(
             _mount_in_background(source, name, point, options, chosen, given)
             _warn_of_role(route, chosen, options, may_ask=not _is_offline(point, options))
             _report_mounted(name, point, options, is_limited=is_limited and not options.snapshot)
+
+
+def _subtree_words(volume: str | None, path: str | None) -> Iterator[str]:
+    if volume is not None:
+        yield f"volume={volume}"
+    if path is not None:
+        yield f'path="{path}"'
 
 
 def _prepare_directories(source: Source, options: MountOptions, point: str) -> None:
