@@ -7,7 +7,7 @@
     DIR/lock.members        locked (flock) while a command changes the group of metaservers
     DIR/lock.supervisor     locked (flock) by `tidefs up --foreground`, see supervisor.py
     DIR/supervisor.json     its process id and the servers that fail
-    DIR/meta-1/             a member: config.toml, data/, log, pid, ready
+    DIR/meta-1/             a member: config.toml, data/, log, pid, host, ready
     DIR/chunk-1/ ...
     DIR/access/             certificates, see access.py, and the remembered members
     DIR/run/                the sockets and the owner's identity, or a link to their directory
@@ -40,6 +40,7 @@ from ...fs.ports.replace_file import replace_file, temporary_path
 from ...fs.process.identity import LOST_FOUND
 from ..terminal.exits import Exit, Failure
 from ..terminal.waits import report_wait
+from .other_machines import check_runs_nowhere_else
 
 CLUSTER_FILE = "cluster.toml"
 LOCK_FILE = "lock"
@@ -187,7 +188,8 @@ def locked(
     directory: Path, echo: Echo, file: str = LOCK_FILE, *, any_user: bool = False
 ) -> Iterator[None]:
     """Lock the cluster against other commands; the directory must exist. Only its owner may, unless
-    the caller creates no file that the owner needs, and says so with ``any_user``."""
+    the caller creates no file that the owner needs, and says so with ``any_user``.
+    Failure(BUSY) if the servers run on another machine."""
     if not any_user:
         check_owner(directory)
     lock = _open_lock(directory, file)
@@ -197,6 +199,7 @@ def locked(
         except BlockingIOError:
             report_wait(echo, f"waiting for another tidefs command on {directory} ...")
             fcntl.flock(lock, fcntl.LOCK_EX)
+        check_runs_nowhere_else(directory)
         ballast.shrink_if_full(str(directory))
         yield
     finally:

@@ -25,6 +25,7 @@ from ...fs.process.start_progress import StartProgress
 from ..terminal.exits import Exit, Failure
 from ..terminal.waits import report_wait
 from .cluster_directory import CLUSTER_FILE, Echo, os_failures
+from .other_machines import record_host
 
 if TYPE_CHECKING:
     from ...fs.process import log_rotation
@@ -97,6 +98,7 @@ def spawn_server(role: str, name: str, directory: Path) -> Spawned:
         ready.unlink(missing_ok=True)
         _set_aside_if_damaged(log)
         log_start_bytes = log.stat().st_size if local_paths.exists(log) else 0
+    record_host(directory)
     process = spawn([role, "--config", str(config)], directory, log)
     _write_pid_file(directory, process.pid)
     # Popen returns during execve(2), possibly before /proc shows the new command line.
