@@ -183,6 +183,8 @@ class ErrorData(NamedTuple):
     """BUSY: the volume is moving. The change was not executed."""
     is_upgrading: bool = False
     """UNAVAILABLE: the leader is upgrading the metadata."""
+    is_other_server: bool = False
+    """WRONG_ROLE: the address is not that of a metaserver."""
 
 
 NO_DATA = ErrorData()

@@ -66,6 +66,7 @@ SECTIONS = {
     "Servers": {
         "up": "Create or start a cluster on this machine",
         "down": "Stop a cluster on this machine",
+        "restart": "Restart the servers of this machine, one at a time",
         "access": "Secure a cluster with mutual TLS; grant and revoke access",
         "invite": "Invite another machine to run servers of a cluster",
         "join": "Join a cluster with an invitation, and start servers on this machine",
@@ -104,8 +105,8 @@ SERVER = "chunkserver", "...chunkserver.server"
 REMEDIES = {
     Code.DISCONNECTED: CHECK_CLUSTER,
     Code.MALFORMED: "check the address or the file that you gave",
-    Code.WRONG_ROLE: "give the port of a metaserver, which `tidefs status DIR` shows",
 }
+WRONG_PORT_REMEDY = "give the port of a metaserver, which `tidefs status DIR` shows"
 
 
 class Commands(click.Group):
@@ -173,9 +174,10 @@ class Commands(click.Group):
 def _with_remedy(error: TideError | Failure) -> Failure:
     """The errors of the network name only their cause."""
     failure = failure_of(error)
-    if isinstance(error, TideError) and error.code in REMEDIES:
-        return Failure(Exit(failure.exit_code), f"{failure.message}; {REMEDIES[error.code]}")
-    return failure
+    if not isinstance(error, TideError):
+        return failure
+    remedy = WRONG_PORT_REMEDY if error.data.is_other_server else REMEDIES.get(error.code)
+    return Failure(Exit(failure.exit_code), f"{failure.message}; {remedy}") if remedy else failure
 
 
 def _command(name: str, module_name: str) -> click.Command:

@@ -31,6 +31,7 @@ from ..terminal.console import shell_word
 from ..terminal.exits import Exit, Failure
 from . import access, data_directories
 from .cluster_directory import (
+    CLUSTER_FILE,
     WRITING_BY_OTHERS,
     Echo,
     check_owner,
@@ -55,9 +56,15 @@ from .tcp_ports import first_port, free_ports, probe_port
 if TYPE_CHECKING:
     import tomli_w
 
+    from ...chunkserver import config as chunkserver_config
     from ...chunkserver.storage import format as disk_format
+    from ...fs.process import config
+    from ...metaserver import config as metaserver_config
     from . import metrics_ports
 else:
+    chunkserver_config = on_demand("...chunkserver.config", __package__)
+    metaserver_config = on_demand("...metaserver.config", __package__)
+    config = on_demand("...fs.process.config", __package__)
     disk_format = on_demand("...chunkserver.storage.format", __package__)
     metrics_ports = on_demand(".metrics_ports", __package__)
     tomli_w = on_demand("tomli_w")
@@ -216,7 +223,8 @@ class Cluster:
         """Return the state and the remedy for a directory whose last server was retired."""
         return (
             f"this machine was retired from its cluster, and {self.directory} has no server left:"
-            " you can delete that directory"
+            " you can delete that directory. If it has a service, also run `tidefs install-helpers"
+            f" --systemd {shell_word(self.directory)} --undo` as root"
         )
 
     def new_ports(self, count: int) -> list[int]:
@@ -273,10 +281,10 @@ class Cluster:
         running = self.running()
         found = []
         for member in (member for member in self.file.members if member.name in running):
-            config = {}
+            values = {}
             with suppress(OSError, ValueError):
-                config = tomllib.loads((self.member_directory(member) / "config.toml").read_text())
-            if config.get("listen") != self.listen_addresses(member):
+                values = tomllib.loads((self.member_directory(member) / "config.toml").read_text())
+            if values.get("listen") != self.listen_addresses(member):
                 found.append(member.name)
         return found
 
@@ -363,7 +371,7 @@ class Cluster:
                 echo(f"warning: {problem}")
         failures = self.cannot_start(missing)
         names = [member.name for member in self.file.members if member.name not in failures]
-        self._check_majority(failures, names)
+        self.check_majority(failures, names)
         missing = [member for member in missing if member.name not in failures]
         endpoints = metrics_ports.metrics_addresses(self.directory, self.file)
         for name in (member.name for member in missing if member.name in endpoints):
@@ -375,7 +383,7 @@ class Cluster:
         left = {member.name for member in self.file.members}
         failures = {name: failure for name, failure in failures.items() if name in left}
         names = [member.name for member in missing if member.name in left - failures.keys()]
-        self._check_majority(failures, [*running, *names])
+        self.check_majority(failures, [*running, *names])
         return Started(names, failures)
 
     def launch(self, missing: list[Member]) -> list[Spawned]:
@@ -436,6 +444,17 @@ class Cluster:
         found = dict.fromkeys([*self.remote_addresses(), *self.metaserver_addresses()])
         return [address for address in found if address.startswith("tcp:")]
 
+    def check_settings(self) -> None:
+        """Raise Failure or BAD_CONFIG if ``cluster.toml`` would prevent the start of a server."""
+        self.check_address()
+        name = str(self.directory / CLUSTER_FILE)
+        for member in self.file.members:
+            text = self._config(member)
+            if member.role == METASERVER:
+                config.parse(text, name, metaserver_config.MetaserverConfig).check(name)
+            else:
+                config.parse(text, name, chunkserver_config.ChunkserverConfig).check(name)
+
     def check_address(self) -> None:
         """Failure(CONFIG) when the address in ``cluster.toml`` is not one of this machine."""
         if self.file.address and not access.is_own_address(self.file.address):
@@ -493,7 +512,7 @@ class Cluster:
             " addition"
         )
 
-    def _check_majority(self, failures: dict[str, Failure], up: list[str]) -> None:
+    def check_majority(self, failures: dict[str, Failure], up: list[str]) -> None:
         """Raise the first of the failures, unless the cluster works without these members."""
         if not failures:
             return

@@ -18,7 +18,7 @@ dead process, and the next supervisor takes over its failure counts.
 
 import math
 import os
-from collections.abc import Iterator
+from collections.abc import Collection, Iterator
 from contextlib import contextmanager, suppress
 from dataclasses import dataclass
 from pathlib import Path
@@ -36,12 +36,23 @@ from ...fs.process.start_progress import StartProgress
 from ...fs.rpc.backoff import exact_delay
 from ..terminal.console import shell_word
 from ..terminal.exits import Exit, Failure
+from ..terminal.waits import report_wait
 from . import data_directories
 from .cluster import Cluster, open_cluster
 from .cluster_directory import LOCK_FILE, Echo, locked, locked_if_free, os_failures
 from .cluster_file import Member
 from .mount_refs import clear_keep_running, keeps_running
-from .processes import Spawned, adopt_server, cause_of_end, has_pid_file
+from .other_machines import check_runs_nowhere_else
+from .processes import (
+    PROGRESS_AFTER_MS,
+    Spawned,
+    adopt_server,
+    cause_of_end,
+    elapsed_ms,
+    has_pid_file,
+    now_ns,
+    wait_for_end,
+)
 
 STATE_FILE = "supervisor.json"
 CRASH_LOOP_FAILURES = 3
@@ -103,6 +114,52 @@ def crash_loops(directory: Path) -> list[Alert]:
         for name, failures in ({} if state is None else state.failures).items()
         if failures.count >= CRASH_LOOP_FAILURES
     ]
+
+
+def is_supervised(directory: Path) -> bool:
+    """Whether a supervisor will start each stopped server, once the directory is not locked."""
+    return supervisor_of(directory) is not None and keeps_running(directory)
+
+
+def wait_supervised(cluster: Cluster, names: Collection[str], echo: Echo) -> dict[str, Failure]:
+    """Wait until the supervisor has started stopped servers. Returns the failures by name."""
+    directory = cluster.directory
+    first = last_state(directory)
+    earlier = {} if first is None else first.failures
+    failures: dict[str, Failure] = {}
+    began_ns = now_ns()
+    has_reported = False
+    while True:
+        cluster = open_cluster(directory)
+        running = cluster.running()
+        waiting = [
+            member
+            for member in cluster.file.members
+            if member.name in {*names} - failures.keys()
+            and not (
+                member.name in running
+                and local_paths.exists(cluster.member_directory(member) / "ready")
+            )
+        ]
+        if not waiting:
+            return failures
+        state = supervisor_of(directory)
+        for member in waiting:
+            failed = None if state is None else state.failures.get(member.name)
+            if data_directories.is_fenced(cluster.member_directory(member)):
+                failures[member.name] = Failure(Exit.FOREIGN, cluster.fenced_message(member))
+            elif not is_supervised(directory):
+                message = f"{member.name} did not start: its supervisor was stopped"
+                failures[member.name] = Failure(Exit.FAILURE, message)
+            elif failed not in (None, earlier.get(member.name)):
+                assert failed is not None
+                message = f"{member.name} did not start: {failed.cause}"
+                failures[member.name] = Failure(Exit.FAILURE, message)
+        if not has_reported and elapsed_ms(began_ns) > PROGRESS_AFTER_MS:
+            has_reported = True
+            listed = ", ".join(member.name for member in waiting)
+            report_wait(echo, f"waiting for {listed} to be ready ...")
+        wait_for_end([], CHECK_STARTING_MS)
 
 
 SUPERVISOR_LOCK_FILE = "lock.supervisor"
@@ -287,6 +344,7 @@ class Supervisor:
         because a command may have changed it since the last check."""
         with self._tolerating("the configuration cannot be read"):
             self.cluster = open_cluster(self._directory)
+        check_runs_nowhere_else(self._directory)
         self.cluster.remove_retired(self._echo)
         self._observe()
         running = self.cluster.running()

@@ -8,9 +8,9 @@ import re
 from reprlib import Repr
 from typing import NamedTuple
 
-from ..errors import Code, TideError
+from ..errors import Code, ErrorData, TideError
 from ..limits import CREDITS_PER_CONNECTION
-from ..messages.hello import ANY_CLUSTER, CLIENT, ROLES, Hello, Welcome
+from ..messages.hello import ANY_CLUSTER, CLIENT, METASERVER, ROLES, Hello, Welcome
 from ..releases import THIS_RELEASE, release_of
 
 PROTOCOL_VERSION = 5
@@ -132,7 +132,11 @@ def welcome(identity: Identity, hello: Hello) -> Welcome:
 def check_welcome(hello: Hello, answer: Welcome, role: str | None) -> None:
     """Check that the expected server answered; with ``role`` None any role is accepted."""
     if role is not None and answer.role != role:
-        raise TideError(Code.WRONG_ROLE, f"expected a {role}, but a {answer.role} answered")
+        raise TideError(
+            Code.WRONG_ROLE,
+            f"expected a {role}, but a {answer.role} answered",
+            data=ErrorData(is_other_server=role == METASERVER),
+        )
     connecting, accepting = _kinds(hello.role, answer.role if answer.role in ROLES else _SERVER)
     check_versions(Side(accepting, answer.version, ""), Side(connecting))
     if answer.credits < 1:

@@ -123,8 +123,8 @@ def configuration() -> Iterator[str]:
         "A server reads one TOML file: `tidefs metaserver --config FILE` or\n"
         "`tidefs chunkserver --config FILE`. An unknown key is an error. In a cluster directory,\n"
         "`tidefs up` generates these files, so do not edit them. Instead, set optional keys\n"
-        "in the tables `[metaserver]` and `[chunkserver]` of `cluster.toml`, and restart the\n"
-        "servers."
+        "in the tables `[metaserver]` and `[chunkserver]` of `cluster.toml`, and run\n"
+        "`tidefs restart`."
     )
     yield (
         'A size is a number of bytes, or a string such as `"64 MiB"`. A duration is a string such\n'

@@ -315,10 +315,9 @@ def no_leader_error(view: GroupView) -> TideError:
     if configuration is None:
         failed = [member for member in view.members if member.error is not None]
         whys = "; ".join(dict.fromkeys(member.why for member in failed))
-        codes = [member.error.code for member in failed if member.error is not None]
-        return TideError(
-            next(iter(codes), Code.DISCONNECTED), whys or "no member of a group answers"
-        )
+        errors = (member.error for member in failed if member.error is not None)
+        first = next(errors, TideError(Code.DISCONNECTED))
+        return TideError(first.code, whys or "no member of a group answers", data=first.data)
     voters = set(configuration.voters)
     majority = len(voters) // 2 + 1
     if len(voters & up) >= majority:

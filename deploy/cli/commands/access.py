@@ -16,7 +16,6 @@ from ....fs.errors import Code, TideError
 from ....fs.escapes import on_one_line
 from ....fs.messages.access import ANY_USER, Access, ListAccess, RemoveAccess
 from ....fs.messages.authority import KEY_ID_BYTES, Readmit, Replacement
-from ....fs.messages.hello import CHUNKSERVER, METASERVER
 from ....fs.messages.meta import GetAttributes
 from ....fs.messages.names import GetNames
 from ....fs.messages.volumes import ListVolumes
@@ -37,12 +36,12 @@ from ...admin.access.enrolment import (
 )
 from ...admin.access.identities import issue_identities
 from ...admin.leader.paths import NO_SUCH_PATH, directory_path, inode_at
-from ...admin.leader.rpc_client import run_with_client
 from ...admin.leader.session import Session
-from ...admin.leader.target import Target, connection_settings_of, observer_of
+from ...admin.leader.target import Target
+from ...admin.servers.restarting import restart
 from ...admin.volumes import named
 from ...local_cluster import access as files
-from ...local_cluster.cluster import Cluster, open_cluster
+from ...local_cluster.cluster import open_cluster
 from ...local_cluster.cluster_directory import locked
 from ...local_cluster.cluster_file import new_server_id
 from ...terminal.console import confirm, count, echo, shell_word, table
@@ -197,7 +196,8 @@ def enable(directory: Path, address: str) -> None:
         cluster.check_release()
         if address:
             cluster.set_address(address)
-        _start_again(cluster)  # also completes an interrupted command
+    if outdated := cluster.running_on_old_addresses():  # also after an interrupted command
+        restart(Target(str(directory)), outdated)
     click.echo(f"{directory}: only its owner and enrolled machines can connect")
     if wanted:
         click.echo(f"enrol a machine:  tidefs access add {shell_word(directory)} NAME")
@@ -207,24 +207,6 @@ def enable(directory: Path, address: str) -> None:
             " --address"
             " HOST"
         )
-
-
-def _start_again(cluster: Cluster) -> None:
-    """Restart the servers that run on other addresses, one at a time."""
-    running = cluster.running_on_old_addresses()
-    for role in (CHUNKSERVER, METASERVER):
-        for member in cluster.file.of(role):
-            if member.name not in running:
-                continue
-            echo(f"restarting {member.name} ...")
-            cluster.stop(echo, only=[member.name])
-            for failure in cluster.start(echo, only=[member.name]).failures.values():
-                raise failure
-            if role == METASERVER:
-                run_with_client(
-                    connection_settings_of(cluster),
-                    lambda client: observer_of(cluster, client).wait_leader(),
-                )
 
 
 @access.command()
