@@ -1,6 +1,6 @@
 """The texts and files of systemd units, and the units for a cluster directory and for suspend.
 
-Running systemctl(1) is left to the administrator, so that nothing starts or stops unexpectedly.
+Nothing here runs systemctl(1), so that nothing starts or stops unexpectedly.
 """
 
 import grp
@@ -15,7 +15,7 @@ from pathlib import Path
 
 from ...fs import local_paths
 from ..terminal.exits import Exit, Failure
-from .cluster import open_cluster, resolved
+from .cluster import Cluster, open_cluster, resolved
 from .cluster_directory import CLUSTER_FILE, os_failures, write_safely
 from .data_directories import disks_of
 from .processes import command_line
@@ -248,15 +248,19 @@ UNIT_DIRECTORY = Path("/etc/systemd/system")
 _MARKERS = MARKER.encode(), SLEEP_MARKER.encode(), BACKUP_MARKER.encode(), MIRROR_MARKER.encode()
 
 
+def service_text(cluster: Cluster) -> str:
+    """The unit for a cluster directory, with its present disks and owner."""
+    members = map(cluster.member_directory, cluster.file.members)
+    disks = [disk for member in members for disk in disks_of(member)]
+    return unit_text(cluster.directory, disks, *owner_of(cluster.directory))
+
+
 def install_service(directory: Path, unit_directory: Path) -> list[str]:
     """Write the unit file, and return the messages for the administrator."""
     cluster = open_cluster(directory)
-    directory = cluster.directory
-    members = map(cluster.member_directory, cluster.file.members)
-    disks = [disk for member in members for disk in disks_of(member)]
-    path = unit_directory / unit_name(directory)
-    user, group = owner_of(directory)
-    write_unit(path, unit_text(directory, disks, user, group))
+    path = unit_directory / unit_name(cluster.directory)
+    user, _ = owner_of(cluster.directory)
+    write_unit(path, service_text(cluster))
     return [
         f"wrote {path}; the servers will run as user {user}",
         "start it now and at each boot:"
@@ -271,8 +275,8 @@ def install_sleep_service(unit_directory: Path) -> list[str]:
     return [f"wrote {unit_directory / SLEEP_UNIT}", f"enable it:  systemctl enable {SLEEP_UNIT}"]
 
 
-def write_unit(path: Path, text: str) -> None:
-    """Create or replace a unit of TideFS."""
+def check_writable(path: Path) -> None:
+    """Raise Failure unless root could write a working unit of TideFS at this path."""
     check_ours(path)
     if not can_execute(sys.executable):
         raise Failure(
@@ -280,6 +284,11 @@ def write_unit(path: Path, text: str) -> None:
             f"systemd cannot run {sys.executable!r}: install TideFS in a path without quotes,"
             " backslashes and control characters",
         )
+
+
+def write_unit(path: Path, text: str) -> None:
+    """Create or replace a unit of TideFS."""
+    check_writable(path)
     try:
         write_safely(path, text)
     except Failure as failure:

@@ -15,6 +15,12 @@ json_option = click.option("--json", "as_json", is_flag=True, help="Print the re
 yes_option = click.option(
     "--yes", is_flag=True, help="Agree to the consequences that the command prints, without asking."
 )
+service_option = click.option(
+    "--service",
+    is_flag=True,
+    help="Run the servers as a systemd service, which starts them at each boot and after a crash."
+    " Unless you are root, the command uses sudo to install it; the servers still run as you.",
+)
 
 
 def as_duration(context: click.Context, parameter: click.Parameter, text: str | None) -> int | None:

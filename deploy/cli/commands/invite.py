@@ -17,6 +17,7 @@ from ...admin.access.joining import join_servers, split_token
 from ...admin.leader.session import Session
 from ...admin.leader.sources import parse_directory, parse_source
 from ...admin.leader.target import Target
+from ...admin.servers.boot_service import check_service_possible, start_service
 from ...admin.servers.membership import how_to_add
 from ...local_cluster.access import check_own_address
 from ...local_cluster.cluster import make_directory
@@ -25,7 +26,7 @@ from ...local_cluster.cluster_file import new_server_id
 from ...local_cluster.mount_refs import keep_running
 from ...terminal.console import count, echo, shell_word
 from ...terminal.exits import Exit, Failure
-from .common import source_argument
+from .common import service_option, source_argument
 
 
 @click.command()
@@ -87,7 +88,8 @@ def invite(source: str, name: str, has_metaserver: bool, has_chunkserver: bool) 
     help="The host name or IP address at which other machines reach this one. Default: the local"
     " address of the route to SOURCE.",
 )
-def join(source_text: str, directory: Path, address: str) -> None:
+@service_option
+def join(source_text: str, directory: Path, address: str, service: bool) -> None:
     """Join a cluster with an invitation, and start servers on this machine.
 
     SOURCE is the invitation that `tidefs invite` printed (TOKEN@host:port). DIR is the new cluster
@@ -105,12 +107,15 @@ def join(source_text: str, directory: Path, address: str) -> None:
         )
     if address:
         check_own_address(address)
+    if service:
+        check_service_possible(directory)
     directory = make_directory(directory)
     with locked(directory, echo):
         cluster = join_servers(token, source.addresses, directory, address)
         keep_running(directory)
-        for failure in cluster.start(echo).failures.values():
-            raise failure
+        started = None if service else cluster.start(echo)
+    for failure in (started or start_service(cluster)).failures.values():
+        raise failure
     servers = cluster.file.members
     click.echo(f"{directory}: {count(len(servers), 'server runs', 'servers run')} for the cluster")
     for member in cluster.file.of(METASERVER):

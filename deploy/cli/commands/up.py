@@ -1,6 +1,7 @@
 """``tidefs up``: create a cluster on this machine, or start its stopped servers."""
 
 from contextlib import suppress
+from pathlib import Path
 
 import click
 
@@ -16,6 +17,7 @@ from ...admin.leader.rpc_client import RpcClient, run_with_client
 from ...admin.leader.sources import parse_directory
 from ...admin.leader.target import Target, connection_settings_of, observer_of
 from ...admin.reports.overview import summary
+from ...admin.servers.boot_service import check_service_possible, start_service
 from ...admin.servers.chunkserver_commands import wait_detected
 from ...admin.servers.supervision import supervise, waiting_for
 from ...local_cluster.access import check_own_address
@@ -27,6 +29,7 @@ from ...local_cluster.mount_refs import keep_running, keeps_running
 from ...local_cluster.supervisor import sole_supervisor
 from ...terminal.console import echo, shell_word
 from ...terminal.exits import Exit, Failure
+from .common import service_option
 
 CHUNKSERVERS_DEFAULT = 3
 QUIET_WAIT_MS = 2_000
@@ -61,11 +64,12 @@ QUIET_WAIT_MS = 2_000
     help="The host name or IP address at which other machines reach this one. They need a token"
     " from `tidefs access add`. Default: the cluster is reachable from this machine only.",
 )
+@service_option
 @click.option(
     "--foreground",
     is_flag=True,
     help="Supervise the servers of this machine: restart them when they crash, and stop them at"
-    " SIGTERM. `tidefs install-helpers --systemd DIR` writes a service that runs this.",
+    " SIGTERM. This is what the service of --service runs.",
 )
 @click.option(
     "--no-create", is_flag=True, help="Fail if DIR contains no cluster, instead of creating one."
@@ -95,6 +99,7 @@ def up(
     chunkservers: int | None,
     replicas: int | None,
     address: str,
+    service: bool,
     foreground: bool,
     no_create: bool,
     replaced: tuple[str, ...],
@@ -116,6 +121,8 @@ def up(
         check_shape(_shape(*wanted))
         if address:
             check_own_address(address)
+    if service:
+        _check_service(path, foreground=foreground)
     path = make_directory(path)
     with locked(path, echo):
         cluster, made = open_or_create(path, _shape(*wanted), address)
@@ -141,7 +148,9 @@ def up(
             keep_running(path)
         if not foreground:
             cluster.check_address()  # even if all servers are running
-        started = Started([], {}) if foreground else cluster.start(echo)
+        started = Started([], {}) if foreground or service else cluster.start(echo)
+    if service:
+        started = start_service(cluster)
     if lock is not None:
         supervise(cluster, lock)
         return
@@ -149,6 +158,12 @@ def up(
     removed = [_remove_disk(cluster, name, disk) for name in former for disk in former[name]]
     _print_summary(cluster, started)
     context.exit(Exit.OK if all(removed) and not started.failures else Exit.PARTIAL)
+
+
+def _check_service(path: Path, *, foreground: bool) -> None:
+    if foreground:
+        raise click.UsageError("give either --service or --foreground")
+    check_service_possible(path)
 
 
 def _remove_disk(cluster: Cluster, name: str, path: str) -> bool:
