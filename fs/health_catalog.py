@@ -61,6 +61,21 @@ GROUPS = (
                 " replace`",
             ),
             Check(
+                "CHANGE_PENDING",
+                NOTICE,
+                "The leader is changing the voters, raising the replica count, or retiring a"
+                " machine",
+                "None: the work continues by itself",
+            ),
+            Check(
+                "CHANGE_BLOCKED",
+                WARNING,
+                "A retirement or a change of the voters waits for a server that is down, for a"
+                " spare, or for space",
+                "Do what the finding says, and the work continues by itself. `tidefs retire --undo`"
+                " ends a retirement",
+            ),
+            Check(
                 "CHECKPOINT_FAILED",
                 WARNING,
                 "The leader cannot write a checkpoint, so its operation log keeps growing",

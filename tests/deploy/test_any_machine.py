@@ -1,75 +1,17 @@
-"""The procedures of docs/guide/cluster.md, on machines that are network namespaces."""
+"""The commands for single servers, on machines that are network namespaces."""
 
-import json
 import os
 import re
 import shutil
-import subprocess
 from contextlib import contextmanager
 
 import pytest
 from tidefs.deploy.terminal.exits import Exit
-from tidefs.tests.deploy.machines import Machine
-from tidefs.tests.live_cluster import TIDEFS
-from tidefs.tests.namespaces import Net, run
+from tidefs.tests.deploy.hosts import DATA, hosts_in, spare_address
 
 pytestmark = [pytest.mark.slow, pytest.mark.timeout(600)]
 
-NAMES = ("alpha", "beta", "gamma", "delta", "laptop")
-DATA = os.urandom(300_000)
 BOTH = ("--metaserver", "--chunkserver")
-
-
-class Host(Machine):
-    """A machine with a cluster directory. The word DIR in a command stands for that directory."""
-
-    @property
-    def cluster_directory(self):
-        return self.directory / "tide"
-
-    def run(self, line, *more, check=True):
-        words = [self.cluster_directory if word == "DIR" else word for word in line.split()]
-        return self.tidefs(*words, *more, check=check)
-
-    def join(self, inviter, *roles):
-        invitation = re.search(r"join (\S+) ", inviter.run("invite DIR", self.name, *roles).stdout)
-        return self.run(f"join {invitation[1]} DIR").stdout
-
-    def lose_disks(self):
-        self.run("down DIR --force")
-        shutil.rmtree(self.directory)
-        self.directory.mkdir()
-
-    def renumber(self, new):
-        run(*self.net.inside(self.name, "ip", "address", "flush", "dev", "eth0"))
-        run(*self.net.inside(self.name, "ip", "address", "add", f"{new}/24", "dev", "eth0"))
-
-    def servers(self):
-        return json.loads(
-            self.tidefs("status", self.cluster_directory, "--json", check=False).stdout
-        )["servers"]
-
-    def all_work(self, number):
-        """Whether `status` and `cluster status` agree that this many servers work."""
-        states = [one["state"] for one in self.servers()]
-        return (
-            len(states) == number
-            and set(states) <= {"leader", "follower", "up"}
-            and self.tidefs("cluster", "status", self.cluster_directory, check=False).returncode
-            == 0
-        )
-
-    def use(self, source, work):
-        point = self.directory / "files"
-        point.mkdir(exist_ok=True)
-        self.run(f"mount {source}", point)
-        try:
-            return work(point / "data")
-        finally:
-            self.run("umount", point)
-
-    def reads(self, source="DIR"):
-        return self.use(source, lambda path: path.read_bytes()) == DATA
 
 
 @contextmanager
@@ -89,25 +31,19 @@ def another_cluster(host, address):
 
 
 def waiting_at(said):
-    return "--address " + re.search(r"--address (\S+) ", said)[1]
+    return "--address " + spare_address(said)
 
 
 @pytest.fixture
 def hosts(stage):
-    with Net(list(NAMES)) as net:
-        made = [Host(net, name, stage) for name in NAMES]
+    with hosts_in(stage) as made:
         yield made
-        for host in made:
-            if (host.directory / "files").is_mount():
-                subprocess.run([*TIDEFS, "umount", host.directory / "files"], check=False)
-            if host.cluster_directory.exists():
-                host.run("down DIR --force", check=False)
 
 
 @pytest.fixture
 def first(hosts):
     alpha = hosts[0]
-    alpha.run("up DIR --chunkservers 1 --address", alpha.net.address("alpha"))
+    alpha.run("up DIR --metaservers 1 --address", alpha.net.address("alpha"))
     return alpha
 
 
@@ -241,7 +177,8 @@ def test_a_group_shrinks_grows_again_and_retires_its_first_machine(hosts, first,
 
     delta.join(beta, *BOTH)
     said = delta.run("status DIR", check=False).stdout
-    assert "METASERVER_WAITING: meta-1 waits to join" in said
+    assert re.search(r"^meta-1 .* spare ", said, re.M), said
+    assert "METASERVER_WAITING" not in said
     assert "SERVER_UNREACHABLE: meta-1" not in said
     said = delta.run("cluster replace DIR alpha").stdout
     assert "meta-1 is a member now" in said

@@ -8,6 +8,7 @@ from contextlib import ExitStack
 
 import pytest
 from tidefs.tests.capabilities import require
+from tidefs.tests.deploy.hosts import spare_address
 from tidefs.tests.deploy.machines import Machine
 from tidefs.tests.deploy.server_room import Server, found
 from tidefs.tests.deploy.synced_files import SyncedFiles
@@ -38,8 +39,7 @@ class Site:
         alpha.command("up", "DIR", *sizes, "--address", alpha.address)
         alpha.supervise()
         self.add(alpha, [self.join(server, alpha) for server in others])
-        assert "REPLICA_COUNT_LOW" in self.alerts(alpha)
-        alpha.command("cluster", "set", "DIR", "--copies", 3)
+        assert self.status(alpha)["replicas"] == 3
         token = found(r"tidefs mount (\S+) ", others[0].command("access", "add", "DIR", "laptop"))
         self.files.mkdir()
         self.laptop.tidefs("mount", token, self.files)
@@ -52,7 +52,7 @@ class Site:
         return said
 
     def add(self, server, outputs):
-        addresses = [("--address", found(r"--address (\S+)", said)) for said in outputs]
+        addresses = [("--address", spare_address(said)) for said in outputs]
         server.command("cluster", "add", "DIR", *itertools.chain(*addresses))
 
     def status(self, server):

@@ -13,6 +13,7 @@ from tidefs.deploy.local_cluster import cluster_file
 from tidefs.deploy.local_cluster.cluster import Started, open_cluster
 from tidefs.deploy.terminal.exits import Exit, Failure
 from tidefs.fs.errors import TideError
+from tidefs.tests.deploy.hosts import spare_address
 from tidefs.tests.deploy.machines import fails
 from tidefs.tests.deploy.manual_servers import servers  # noqa: F401
 from tidefs.tests.deploy.recovery_steps import (
@@ -278,9 +279,7 @@ def test_a_cluster_is_restored_twice_on_new_machines(stage):
 def test_a_joined_machine_recovers_and_the_group_grows_again(stage):
     def join(source, name, *roles):
         token = re.search(r"join (\S+) DIR", call("invite", source, name, *roles).stdout)[1]
-        return "--address", re.search(
-            r"--address (\S+) ", call("join", token, stage / name).stdout
-        )[1]
+        return "--address", spare_address(call("join", token, stage / name).stdout)
 
     alpha, beta, gamma, point = (stage / name for name in ("alpha", "beta", "gamma", "mnt"))
     call("up", alpha, "--chunkservers", 1, "--address", "127.0.0.1")

@@ -25,6 +25,7 @@ from tidefs.fs.errors import Code, TideError
 from tidefs.fs.messages.authority import KEY_ID_BYTES, Phase
 from tidefs.fs.messages.hello import CHUNKSERVER
 from tidefs.fs.tls.certificates import holder_of
+from tidefs.tests.deploy.hosts import spare_address
 from tidefs.tests.deploy.recovery_steps import CHUNKED, has, lose, refused, says, write
 from tidefs.tests.deploy.service_manager import service  # noqa: F401
 from tidefs.tests.live_cluster import TIDEFS, LiveCluster, call
@@ -51,7 +52,7 @@ def add(source, *waiting):
         "cluster",
         "add",
         source,
-        *(f"--address={found(r'--address ([0-9.:]+)', one)}" for one in waiting),
+        *(f"--address={spare_address(one.stdout)}" for one in waiting),
     )
 
 

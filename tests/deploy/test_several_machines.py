@@ -6,6 +6,7 @@ import subprocess
 import threading
 
 import pytest
+from tidefs.tests.deploy.hosts import spare_address
 from tidefs.tests.deploy.machines import Machine, fails
 from tidefs.tests.deploy.synced_files import SyncedFiles
 from tidefs.tests.live_cluster import TIDEFS
@@ -43,7 +44,7 @@ def test_machines_join_and_a_client_works_until_revoked(machines, wait_until):
         said = alpha.tidefs("invite", tide, machine.name, "--metaserver", "--chunkserver").stdout
         source = found(r"tidefs join (\S+) DIR", said)
         said = machine.tidefs("join", source, machine.directory / "tide").stdout
-        more += ["--address", found(r"--address (\S+) ", said)]
+        more += ["--address", spare_address(said)]
         again = machine.tidefs("join", source, machine.directory / "again", check=False)
         assert "used already" in again.stderr
     assert "has 3 members" in beta.tidefs("cluster", "add", beta.directory / "tide", *more).stdout
@@ -103,13 +104,13 @@ def status(machine):
 def test_the_first_machine_is_retired_and_loses_its_privileges(machines, wait_until):
     alpha, beta, gamma, fourth = machines.values()
     tide = {machine: machine.directory / "tide" for machine in machines.values()}
-    alpha.tidefs("up", tide[alpha], "--chunkservers", 1, "--address", alpha.net.address("alpha"))
+    alpha.tidefs("up", tide[alpha], "--metaservers", 1, "--address", alpha.net.address("alpha"))
     addresses = []
     for machine in (beta, gamma, fourth):
         roles = ["--metaserver"] + ["--chunkserver"] * (machine is not fourth)
         said = alpha.tidefs("invite", tide[alpha], machine.name, *roles).stdout
         said = machine.tidefs("join", found(r"join (\S+) DIR", said), tide[machine]).stdout
-        addresses += ["--address", found(r"--address (\S+) ", said)]
+        addresses += ["--address", spare_address(said)]
     alpha.tidefs("cluster", "add", tide[alpha], *addresses[:4])
     here = beta.directory / "files"
     here.mkdir()

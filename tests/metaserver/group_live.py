@@ -43,15 +43,15 @@ class SetClock(PatientClock):
 class Member(Metaserver):
     """A member of the group. Its disk survives restarts."""
 
-    def __init__(self, directory, server, founders, nursery, **options):
+    def __init__(self, directory, server, founders, nursery, host_of, **options):
         super().__init__(
             directory,
             nursery,
             server=server,
             listen=[address_of(directory, server)],
-            host="here",
+            host=host_of(server),
             members=[
-                MemberConfig(server=n, host="here", addresses=[address_of(directory, n)])
+                MemberConfig(server=n, host=host_of(n), addresses=[address_of(directory, n)])
                 for n in founders
             ],
             raft_heartbeat=Duration(20),
@@ -61,7 +61,7 @@ class Member(Metaserver):
         )
         self.server = server
         self.address = address_of(directory, server)
-        self.place = ServerAddress(server, "here", [self.address])
+        self.place = ServerAddress(server, host_of(server), [self.address])
         self.running = False
         self.clock = SetClock()
 
@@ -78,6 +78,10 @@ class Member(Metaserver):
         await super().start()
         self.running = True
         return self
+
+    async def _run(self, *, task_status):
+        await super()._run(task_status=task_status)
+        self.running = False
 
     async def stop(self, *, crash=False):
         self.running = False
@@ -110,17 +114,20 @@ def address_of(directory, server):
 
 
 class LiveGroup:
-    """A group with its members by number. The first ``count`` members are the founders."""
+    """A group with its members by number. The first ``count`` members are the founders.
+    ``host_of`` gives the host name for a number."""
 
-    def __init__(self, directory, nursery, count, **options):
+    def __init__(self, directory, nursery, count, host_of=lambda server: "here", **options):
+        self.host_of = host_of
         self.directory = directory
         self.nursery = nursery
         self.options = options
         self.founders = list(range(1, count + 1))
         self.members = {n: self._member(n) for n in self.founders}
 
-    def _member(self, server):
-        return Member(self.directory, server, self.founders, self.nursery, **self.options)
+    def _member(self, server, **options):
+        options = self.options | options
+        return Member(self.directory, server, self.founders, self.nursery, self.host_of, **options)
 
     async def start(self):
         for member in self.members.values():
@@ -128,11 +135,15 @@ class LiveGroup:
             await member.start()
         return self
 
-    async def newcomer(self, server):
+    async def newcomer(self, server, **options):
         """Start another member, which waits to be added to the group."""
-        self.members[server] = member = self._member(server)
+        self.members[server] = member = self._member(server, **options)
         await member.format(join=True)
         return await member.start()
+
+    async def spare(self, server):
+        """Start another member, which offers itself to the group."""
+        return await self.newcomer(server, join=[member.address for member in self.up()])
 
     def up(self):
         return [member for member in self.members.values() if member.running]

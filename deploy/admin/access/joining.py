@@ -90,8 +90,9 @@ def join_servers(token: Token, addresses: Sequence[str], directory: Path, host: 
     return Cluster(directory, file)
 
 
-def check_same_cluster(cluster: Cluster, token: Token) -> None:
-    """Failure(USAGE) unless the directory has joined the cluster of the token."""
+def resume_join(cluster: Cluster, token: Token) -> None:
+    """Complete a join that has written ``cluster.toml``. Failure(USAGE) unless the directory has
+    joined the cluster of the token."""
     authority = access.authority(cluster.directory).encode()
     if not (cluster.file.elsewhere and authority and new_token(token.secret, authority) == token):
         raise Failure(
@@ -99,6 +100,8 @@ def check_same_cluster(cluster: Cluster, token: Token) -> None:
             f"{cluster.directory} has servers already: `tidefs up {shell_word(cluster.directory)}`"
             " starts them. To join with this token, give a new directory",
         )
+    with os_failures(cluster.directory):
+        (cluster.directory / JOINING_KEY).unlink(missing_ok=True)
 
 
 def _enrol(

@@ -14,7 +14,7 @@ from ...admin.access.enrolment import (
     with_leader,
 )
 from ...admin.access.invitations import invite_machines, withdraw_invitations
-from ...admin.access.joining import check_same_cluster, join_servers, split_token
+from ...admin.access.joining import join_servers, resume_join, split_token
 from ...admin.leader.session import Session
 from ...admin.leader.sources import parse_directory, parse_source
 from ...admin.leader.target import Target
@@ -124,7 +124,7 @@ def join(source_text: str, directory: Path, address: str, service: bool) -> None
         if is_cluster(directory):
             cluster = open_cluster(directory)
             cluster.check_not_retired()
-            check_same_cluster(cluster, token)
+            resume_join(cluster, token)
             echo(f"{directory} has joined this cluster already, so the token is not used")
         else:
             cluster = join_servers(token, source.addresses, directory, address)

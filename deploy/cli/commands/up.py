@@ -64,7 +64,8 @@ QUIET_WAIT_MS = 2_000
     metavar="HOST",
     default="",
     help="The host name or IP address at which other machines reach this one. The command then"
-    " prints the `tidefs join` line for them. Default: the cluster is reachable from this machine only.",
+    " prints the `tidefs join` line for them. Default: the cluster is reachable from this"
+    " machine only.",
 )
 @service_option
 @click.option(
@@ -130,18 +131,8 @@ def up(
         cluster, made = open_or_create(path, _shape(*wanted, address), address)
         if not made:
             _check_same(cluster, *wanted)
-        if address and cluster.file.address not in ("", address):
-            raise Failure(
-                Exit.USAGE,
-                f"the servers in {path} have the address {cluster.file.address}: `tidefs cluster"
-                f" readdress {path} {address}` changes that",
-            )
-        if address and address != cluster.file.address:
-            raise Failure(
-                Exit.USAGE,
-                f"the cluster in {path} was created without this address: `tidefs access enable"
-                f" {path} --address {address}` changes that",
-            )
+        if address:
+            _check_same_address(cluster, address)
         cluster.check_release()
         lock = context.with_resource(sole_supervisor(path)) if foreground else None
         cluster.repair(damaged, echo)
@@ -202,6 +193,22 @@ def _shape(
         raises_replicas=replicas is None,
         stays_single=metaservers == 1,
     )
+
+
+def _check_same_address(cluster: Cluster, address: str) -> None:
+    path = cluster.directory
+    if cluster.file.address not in ("", address):
+        raise Failure(
+            Exit.USAGE,
+            f"the servers in {path} have the address {cluster.file.address}: `tidefs cluster"
+            f" readdress {path} {address}` changes that",
+        )
+    if address != cluster.file.address:
+        raise Failure(
+            Exit.USAGE,
+            f"the cluster in {path} was created without this address: `tidefs access enable"
+            f" {path} --address {address}` changes that",
+        )
 
 
 def _check_same(

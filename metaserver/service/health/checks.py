@@ -7,6 +7,7 @@ from functools import partial
 
 from ....fs.messages.health import Alert
 from ..leader import Leader
+from ..pending_work import check_pending_work
 from . import copies, data, disk_reads, moves, servers
 from .authority import check_authority
 from .redundancy import check_redundancy
@@ -17,6 +18,7 @@ CHECKS: tuple[Check, ...] = (
     servers.check_metaservers,
     servers.check_chunkservers,
     check_redundancy,
+    check_pending_work,
     servers.check_addresses,
     servers.check_disks,
     disk_reads.check_starts,
@@ -60,6 +62,7 @@ FOR_LIMITED: dict[Check, Check] = {
     servers.check_metaservers: servers.check_metaservers,
     servers.check_chunkservers: servers.check_chunkservers,
     check_redundancy: _names_only(check_redundancy),
+    check_pending_work: _names_only(check_pending_work),
     servers.check_addresses: servers.check_addresses,
     servers.check_disks: _names_only(servers.check_disks),
     disk_reads.check_starts: disk_reads.check_starts,

@@ -51,7 +51,7 @@ HARMLESS_COMMANDS = {
         chunkserver add: --count --label
         disk add:
         disk adopt:
-        join: --address
+        join: --address --service
     """,
     "deletes only the files and snapshots that it has created for itself": """
         semantics: --modes --rounds --only --file --print --permute --path --report --json
@@ -72,8 +72,9 @@ HARMLESS_COMMANDS = {
         disconnect: --weak --json
         reconnect: --plan --json
         up: --metaservers --chunkservers --replicas --address --foreground --no-create
-            --format --repair
+            --format --repair --service
         down: --force
+        restart: --timeout
         metaserver: --config --format --join
         chunkserver --config: --config --format --repair
         maintenance start: --for --force
@@ -91,7 +92,7 @@ HARMLESS_COMMANDS = {
         access issue:
         access readmit:
         access remove:
-        invite: --metaserver --chunkserver
+        invite: --metaserver --chunkserver --withdraw
         cluster reinvite: --metaserver
         volume mount: --detached
         volume unlink:
@@ -160,6 +161,9 @@ ASKING_COMMANDS = {
     ),
     "cluster remove": Asking(
         ("",), "--timeout", "deploy/test_live_group.py::test_members_are_added_and_removed"
+    ),
+    "retire": Asking(
+        ("",), "--undo", "deploy/test_retire.py::test_the_founder_is_retired_under_load"
     ),
     "chunkserver remove": Asking(
         ("--accept-loss",),

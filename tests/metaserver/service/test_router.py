@@ -3,6 +3,7 @@
 import types
 
 import pytest
+import trio
 from tidefs.fs.errors import Code, TideError
 from tidefs.fs.messages import meta, raft
 from tidefs.fs.messages.hello import Hello
@@ -92,8 +93,17 @@ def driver(cluster):
 @pytest.fixture
 def router(driver):
     config = MetaserverConfig(cluster="c", server=1, data="data", listen=[])
-    monitor = Monitor(config, Ports(RealClock(), None, None, None), driver, FakeView())
-    return Router(driver, FakeGroup(), FakeReceiver(), FakeView(), RealClock(), monitor=monitor)
+    ports = Ports(RealClock(), None, None, None)
+    monitor = Monitor(config, ports, driver, FakeView())
+    return Router(
+        driver,
+        FakeGroup(),
+        FakeReceiver(),
+        FakeView(),
+        ports,
+        monitor=monitor,
+        stopping=trio.Event(),
+    )
 
 
 GET = meta.GetAttributes(1)

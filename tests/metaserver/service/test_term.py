@@ -1,6 +1,7 @@
 """What a leader may do only while it leads, and how its term ends."""
 
 import contextlib
+from types import SimpleNamespace
 
 import pytest
 import trio
@@ -34,6 +35,7 @@ class FakeDriver:
         self.lease = True
         self.group_clock = RealClock()
         self.changed = trio.Event()
+        self.core = SimpleNamespace(configuration=raft.Configuration([1], [], [], [], []))
 
     def has_lease(self, term):
         return self.lease and self.term == term
@@ -78,7 +80,7 @@ CONFIG = MetaserverConfig(cluster=CLUSTER, server=1, data="d", listen=["unix:x"]
 
 def test_nothing_is_deleted_without_a_lease_or_in_another_term(cluster):
     driver, peer = FakeDriver(cluster.state), FakePeer()
-    chunks = Leader(CONFIG, ports(), driver, FakeView(), 7).chunks
+    chunks = Leader(CONFIG, ports(), driver, FakeView(), 7, {}.get).chunks
     chunks.connections.set(5, peer)
     chunks.deletion.delete_on(5, [(1, 1)])
     assert [type(request) for request in peer.posted] == [chunk.DeleteChunks]
@@ -91,7 +93,7 @@ def test_nothing_is_deleted_without_a_lease_or_in_another_term(cluster):
 
 async def test_requests_in_progress_end_with_the_term(cluster):
     driver = FakeDriver(cluster.state)
-    term = Term(CONFIG, ports(), driver, FakeView(), 7)
+    term = Term(CONFIG, ports(), driver, FakeView(), 7, {}.get)
     begun = trio.Event()
     asleep = trio.sleep_forever
     refused = []
@@ -118,7 +120,7 @@ async def test_leader_deposed_at_the_start_of_its_term_never_serves(cluster):
     driver.depose()
     driver.leading = 7
     driver.perform = lambda request: _not_leader()
-    term = Term(CONFIG, ports(), driver, FakeView(), 7)
+    term = Term(CONFIG, ports(), driver, FakeView(), 7, {}.get)
     led = []
     with trio.fail_after(TIMEOUT_S):
         await term.run(led.append)
@@ -136,7 +138,7 @@ async def test_other_failures_end_the_process(cluster):
         raise TideError(Code.DEVICE_ERROR, "the disk")
 
     driver.perform = broken
-    term = Term(CONFIG, ports(), driver, FakeView(), 7)
+    term = Term(CONFIG, ports(), driver, FakeView(), 7, {}.get)
     with pytest.raises(BaseExceptionGroup) as caught:
         await term.run(lambda led: None)
     assert caught.group_contains(TideError, match="the disk")
