@@ -133,6 +133,7 @@ nav:
           - design/kernel-caches.md
           - design/outages.md
           - design/failover.md
+          - design/steering.md
           - design/timeouts.md
           - design/waits.md
           - design/offline-operation.md

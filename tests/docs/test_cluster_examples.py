@@ -89,3 +89,23 @@ def test_the_pages_that_need_several_machines():
             wait_until(lambda step=step: prints_what_is_shown(lab, step, real_values))
         wait_until(lambda: lab.type("alpha", "tidefs status cluster")[0] == 0)
     assert losses
+
+
+def test_the_readme_builds_breaks_and_repairs_a_cluster():
+    """The machines have no systemd, and no terminal for a confirmation."""
+    invitation = ""
+    with ExitStack() as stack:
+        lab = Lab(stack)
+        for step in steps_of("README.md"):
+            if "not healthy" in step.shown:
+                lab.lose("beta", "its disks")
+            command = step.command.partition(" # ")[0].replace(" --service", "")
+            command = re.sub(r"TOKEN@\S+", invitation, command) + " --yes" * ("retire" in command)
+            if step.shown:
+                typed = step._replace(command=command)
+                wait_until(lambda typed=typed: prints_what_is_shown(lab, typed, {}))
+                continue
+            status, output = lab.type(step.host, f"({command})")
+            assert status == 0, output
+            invitation = next(iter(re.findall(r"tidefs join (\S+)", output)), invitation)
+        wait_until(lambda: "any 1 of its 3" in lab.type("alpha", "tidefs status cluster")[1])

@@ -16,6 +16,7 @@ from tidefs import __version__
 from tidefs.deploy.fstest.semantics.catalogue import BUILT_IN
 from tidefs.tests import isolation
 from tidefs.tests.deploy import private_machine
+from tidefs.tests.docs import transcripts
 from tidefs.tests.docs.shell import assert_all_succeeded, results_of, script_of
 from tidefs.tests.tidy.packages import ROOT
 
@@ -162,7 +163,7 @@ def test_the_readme(who, request):
 
 def test_no_command_of_the_readme_escapes():
     """A command belongs in a block of type ``sh``. Other text may name its first words."""
-    page = OUTPUT.sub("", README)
+    page = transcripts.BLOCK.sub("", OUTPUT.sub("", README))  # test_cluster_examples.py types these
     assert not re.search(r"```|~~~|<pre|<code|\n\n(    |\t)", BLOCK.sub("", page))
     typed = [f"{command} " for command in commands_of(README)]
     spans = {" ".join(one.split()) for one in re.findall(r"`([^`]+)`", BLOCK.sub(r"\1", page))}
