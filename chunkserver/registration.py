@@ -236,6 +236,7 @@ class Reporter:
                 self._labels,
                 release=THIS_RELEASE,
                 revoked=self._revocations.numbers,
+                file_systems=self._store.file_systems(),
             )
             while (answer := await peer.call(request(self._generation.number))).later_generation:
                 await self._generation.catch_up(peer, self._store, answer.later_generation)
@@ -321,8 +322,9 @@ class Reporter:
         wall_ns = self._ports.clock.wall_ns()
         facts = internal_errors(), self._generation.number, self._store.lacks_inodes()
         progress = self._store.unindexed_chunks, self._disks.scrubs()
+        shared = self._store.file_systems()
         try:
-            await peer.call(Heartbeat(total_bytes, free_bytes, wall_ns, *facts, *progress))
+            await peer.call(Heartbeat(total_bytes, free_bytes, wall_ns, *facts, *progress, shared))
         except TideError as error:
             if error.code not in (Code.BUSY, Code.UNAVAILABLE):
                 raise

@@ -29,8 +29,24 @@ class CheckGroup(NamedTuple):
 GROUPS = (
     CheckGroup(
         "Servers and data",
-        "",
+        "The servers of one machine that are down are one problem. Their effects"
+        " (`MAJORITY_AT_RISK`, `TOO_FEW_CHUNKSERVERS` and `REPLICAS_MISSING`) are then notices. The"
+        " metrics do not merge findings: they have a `METASERVER_DOWN` or `CHUNKSERVER_DOWN` for"
+        " each server, and the effects as warnings.",
         (
+            Check(
+                "MACHINE_DOWN",
+                WARNING,
+                "A machine has several servers, and all are down",
+                "Run `tidefs up DIR` on it. If it is lost, `tidefs join` a new machine, and run"
+                " `tidefs retire`",
+            ),
+            Check(
+                "SERVERS_DOWN",
+                WARNING,
+                "Several servers of one machine are down, but not all",
+                "Run `tidefs up DIR` on that machine",
+            ),
             Check(
                 "METASERVER_DOWN",
                 WARNING,
@@ -123,8 +139,9 @@ GROUPS = (
             Check(
                 "DRAIN_BLOCKED",
                 WARNING,
-                "A chunkserver cannot be drained: the other chunkservers are too few or too full,"
-                " or the configuration key `move_rate` is 0",
+                "A chunkserver cannot be drained: the other chunkservers are too few, those that"
+                " lack its chunks are too full, the moves fail, its last chunks have no good"
+                " replica, or the configuration key `move_rate` is 0",
                 "Add chunkservers or space, or raise `move_rate`. `tidefs chunkserver drain"
                 " --undo` cancels the drain",
             ),
@@ -153,7 +170,8 @@ GROUPS = (
                 "REPLICAS_MISSING",
                 WARNING,
                 "Chunks have fewer replicas than the replica count of their volume",
-                "Wait for re-replication, which needs enough chunkservers with free space",
+                "Wait for re-replication. If the finding says that it cannot finish, start or add"
+                " chunkservers, free space on them, or lower the replica count",
             ),
             Check(
                 "CHUNKS_UNAVAILABLE",
@@ -541,7 +559,8 @@ GROUPS = (
             Check(
                 "SERVER_NOT_RUNNING",
                 WARNING,
-                "A server of DIR is not running",
+                "Servers of DIR are not running. If the leader reports them as down, only its"
+                " finding appears",
                 "Run `tidefs up DIR`",
             ),
             Check(

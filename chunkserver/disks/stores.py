@@ -91,6 +91,15 @@ class Stores:
                 total_bytes += disk.store.table.stored_bytes_estimate
         return DiskSpace(total_bytes, free_bytes)
 
+    def file_systems(self) -> str:
+        """Identify the file systems whose space ``space`` returns, among those of all machines.
+        Empty if they are unknown, or if a capacity sets the space."""
+        accepting = self.accepting()
+        if not accepting or any(disk.store.has_capacity or not disk.device for disk in accepting):
+            return ""
+        devices = sorted({disk.device for disk in accepting})
+        return " ".join([accepting[0].disk.boot_id(), *map(str, devices)])
+
     def lacks_inodes(self) -> bool:
         """Whether a lack of inodes leaves no disk for new replicas."""
         accepting = self.accepting()

@@ -180,6 +180,11 @@ class Store:
         """Return the index entry of a chunk, or None if the chunk does not exist."""
         return self.table.index.get(handle)
 
+    @property
+    def has_capacity(self) -> bool:
+        """Whether the configuration limits the space."""
+        return self._settings.capacity_bytes is not None
+
     def space(self) -> DiskSpace:
         """Return the total space, and the space that is still writable."""
         space = self._disk.space()

@@ -122,7 +122,7 @@ class MemberCluster:
 @dataclass(frozen=True)
 class Repair:
     """The rate of a running re-replication over the last minute. ``remaining_s`` is an estimate,
-    and None unless a copy has succeeded in that time."""
+    and None if no copy has succeeded in that time, or if the repair cannot finish."""
 
     chunks_per_s: float
     bytes_per_s: int
@@ -153,7 +153,9 @@ class Status:
     The cluster is healthy if ``problems`` is empty; ``notes`` need no action. Each of the
     ``alerts`` also appears as a sentence in ``problems`` or, if it is a notice, in ``notes``.
     ``stored_bytes`` counts live files only, not snapshots or the trash. ``in_maintenance`` has the
-    ids of the servers in maintenance.
+    ids of the servers in maintenance. ``total_bytes`` and ``free_bytes`` are the sums over the
+    chunkservers that are up. ``capacity_bytes`` and ``writable_bytes`` are what `df` shows: the
+    data that fits in all, and now, at the cluster's replica count.
     """
 
     source: str
@@ -180,6 +182,8 @@ class Status:
     member_clusters: tuple[MemberCluster, ...] = ()
     repair: Repair | None = None
     survival: Survival | None = None
+    capacity_bytes: int = 0
+    writable_bytes: int = 0
 
 
 @dataclass(frozen=True)

@@ -476,6 +476,9 @@ class Register(Request[Registered]):
     """That of the sender (`fs/releases.py`)."""
     revoked: tuple[int, ...] = ()
     """The stored numbers of ``Keys.revoked``."""
+    file_systems: str = ""
+    """Equal for chunkservers whose disks are on the same file systems, and which therefore report
+    the same space. Empty if the space is the server's own."""
 
 
 class ChunkReport(Message):
@@ -511,6 +514,8 @@ class Heartbeat(Request[Done]):
     unindexed_chunks: int = 0
     """How many chunks the report still lacks, because their headers must be read first."""
     scrubs: tuple[ScrubStatus, ...] = ()
+    file_systems: str = ""
+    """See ``Register``."""
 
 
 @method(0x0243)

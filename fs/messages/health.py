@@ -15,13 +15,14 @@ class Alert(Message):
 
     ``name`` is the stable name of the check, such as ``CLOCK_SKEW``. ``severity``: ERROR (data is
     unavailable or lost) and WARNING (an administrator must act) make the cluster unhealthy; NOTICE
-    does not. ``remedy`` is empty if no action is needed.
+    does not. ``remedy`` is empty if no action is needed. ``servers``: those that are down.
     """
 
     name: str
     severity: str
     cause: str
     remedy: str
+    servers: tuple[int, ...] = ()
 
     def sentence(self) -> str:
         """Cause and remedy in one line."""
@@ -45,8 +46,8 @@ class Survival(Message):
 
 
 class RepairProgress(Message):
-    """The recent rate of a re-replication. ``remaining_s`` is an estimate, and None unless a copy
-    has recently succeeded."""
+    """The recent rate of a re-replication. ``remaining_s`` is an estimate, and None if no copy
+    has recently succeeded, or if the repair cannot finish."""
 
     chunks_per_s: float
     bytes_per_s: int

@@ -203,6 +203,7 @@ class ServerStatus(Message):
     chunks: int
     release: str = ""  # of a chunkserver that is up; a metaserver reports its own
     scrubs: tuple[ScrubStatus, ...] = ()  # of the disks of a chunkserver that is up
+    votes: bool = False  # a metaserver, up or down, that is no spare
 
 
 class Status(Message):
@@ -236,6 +237,9 @@ class Status(Message):
     repair: RepairProgress | None = None
     """None unless chunks are being re-replicated."""
     survival: Survival | None = None
+    capacity_bytes: int = 0
+    writable_bytes: int = 0
+    """With ``capacity_bytes``, the ``Space`` at the cluster's replica count, without quotas."""
 
 
 # --- reads -----------------------------------------------------------------------------------

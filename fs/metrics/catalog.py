@@ -52,6 +52,9 @@ GROUPS = (
             ),
             "space_size_bytes": Description("Raw capacity of all chunkservers together."),
             "space_free_bytes": Description("Raw free space of the chunkservers that are up."),
+            "space_writable_bytes": Description(
+                "File data that can still be written at the default replica count, as in `df`."
+            ),
             "stored_bytes": Description("File data outside the trash, for one replica."),
             "inodes": Description("Files, directories and links outside the trash."),
             "sessions": Description("Client sessions."),

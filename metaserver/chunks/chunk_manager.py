@@ -190,6 +190,7 @@ class ChunkManager:
             self._clock.now_ns(),
             request.labels,
             release_of(request.release),
+            request.file_systems,
         )
         if before is not None:
             before.close("it registered on another connection")
@@ -266,6 +267,7 @@ class ChunkManager:
         self.reverted.advance(server, request.generation)
         found.internal_errors = request.internal_errors
         found.lacks_inodes = request.lacks_inodes
+        found.file_systems = request.file_systems
         found.unindexed_chunks = request.unindexed_chunks if found.is_report_incomplete else 0
         found.scrubs = request.scrubs[:DISKS_MAX]
         if request.wall_ns:

@@ -8,6 +8,7 @@ In a queue, a chunk that cannot be processed now is skipped until a change that 
 leads to ``try_all_again``.
 """
 
+from bisect import bisect_right
 from collections.abc import Iterable, Iterator
 from itertools import chain, islice
 
@@ -118,6 +119,19 @@ class HandleSet:
         in_order = (_handles_in(page, self._pages[page]) for page in sorted(self._pages))
         return list(islice(chain.from_iterable(in_order), most))
 
+    def sample(self, most: int) -> list[int]:
+        """Up to ``most`` handles, at equal distances in the set."""
+        count = min(most, self._count)
+        positions = [at * self._count // count for at in reversed(range(count))]
+        found: list[int] = []
+        passed = 0
+        for page, bits in self._pages.items():
+            end = passed + bits.bit_count()
+            while positions and positions[-1] < end:
+                found.append((page << _PAGE_BITS) + _nth_bit(bits, positions.pop() - passed))
+            passed = end
+        return found
+
     def take(self, most: int) -> list[int]:
         """Remove up to ``most`` handles and return them."""
         taken: list[int] = []
@@ -156,6 +170,13 @@ def _handles_in(page: int, bits: int) -> Iterator[int]:
         bits ^= lowest
 
 
+def _nth_bit(bits: int, number: int) -> int:
+    """The position of the set bit that has ``number`` set bits below it."""
+    return bisect_right(
+        range(1 << _PAGE_BITS), number, key=lambda at: (bits & (2 << at) - 1).bit_count()
+    )
+
+
 class RankedChunks:
     """Chunks by rank; the lowest rank is the most urgent."""
 
@@ -177,6 +198,14 @@ class RankedChunks:
     def some(self, rank: int, most: int) -> list[int]:
         """The lowest handles with this rank."""
         return self._chunks.get(rank, HandleSet()).lowest(most)
+
+    def within(self, ranks: range) -> HandleSet:
+        """The chunks with one of these ranks."""
+        found = HandleSet()
+        for rank, chunks in self._chunks.items():
+            if rank in ranks:
+                found.update(chunks)
+        return found
 
     def put(self, handle: int, rank: int) -> None:
         """Add a chunk, or change its rank."""

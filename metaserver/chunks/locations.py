@@ -57,6 +57,8 @@ class Chunkserver:
         self.release = ""
         self.total_bytes = 0
         self.free_bytes = 0
+        self.file_systems = ""
+        """Equal for servers that share their space; empty if it shares none."""
         self.lacks_inodes = False
         self.unindexed_chunks = 0
         """How many chunks the server must still read from its disks to complete its report."""
@@ -203,6 +205,7 @@ class Chunkservers:
         now_ns: int,
         labels: Collection[str] = (),
         release: str = "",
+        file_systems: str = "",
     ) -> None:
         """Mark a server as up. Its previous chunk list applies until the new report is complete.
 
@@ -219,6 +222,7 @@ class Chunkservers:
         server.forgotten = False
         server.pid = pid
         server.release = release
+        server.file_systems = file_systems
         server.clock_error_ns = 0
         server.internal_errors = None
         server.connected = True

@@ -109,6 +109,7 @@ class Maintenance:
             config.repair_after * 10**6,
         )
         self.repair_progress = self._rereplicator.progress
+        self.repairable = self._rereplicator.under_replicated.repairable
         self.moving = ReplicaMover(
             state,
             driver,

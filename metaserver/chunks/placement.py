@@ -56,8 +56,18 @@ class Candidate(NamedTuple):
         return Site(self.domain, self.host)
 
     @property
+    def reserve_bytes(self) -> int:
+        """The space that is kept for the growth of its chunks."""
+        return max(1, min(CHUNK_BYTES, self.total_bytes // SPACE_PARTS))
+
+    @property
     def has_space(self) -> bool:
-        return self.free_bytes >= max(1, min(CHUNK_BYTES, self.total_bytes // SPACE_PARTS))
+        return self.free_bytes >= self.reserve_bytes
+
+    @property
+    def usable_bytes(self) -> int:
+        """The space for new chunks."""
+        return max(0, self.free_bytes - self.reserve_bytes)
 
 
 def place(

@@ -24,7 +24,7 @@ from ..replication.driver import Driver
 from ..state.machine import State
 from .chunk_locks import ChunkLocks
 from .garbage_collection import choose_surplus
-from .handle_sets import RankedChunks
+from .handle_sets import HandleSet, RankedChunks
 from .locations import Chunkserver, Chunkservers
 from .placement import Candidate, place, spread_of
 from .replicas import Replicas
@@ -120,6 +120,7 @@ def improves_balance(
 # --- replica mover -------------------------------------------------------------------------------
 
 MOVES_AT_ONCE = 4
+FAILURES_IN_A_ROW = 2 * MOVES_AT_ONCE
 LENGTH_MIN = MIB // 4
 """The minimum length charged against the rate limit: syncs dominate the cost of a short chunk."""
 CHUNKS_PER_SLICE = 200
@@ -160,6 +161,8 @@ class ReplicaMover:
         self._moving: dict[int, Move] = {}
         self._failed: set[int] = set()
         """The chunks whose move has failed. ``schedule`` lets both rankings offer them again."""
+        self._failures = 0
+        """Since the last move that succeeded."""
         self._last_conditions: object = None
         self._work = trio.Event()
 
@@ -169,15 +172,19 @@ class ReplicaMover:
         return bool(self._moving)
 
     @property
-    def sharing_domain(self) -> int:
-        """The number of chunks with replicas that share a failure domain, although others exist."""
-        return sum(self.misplaced.count(rank) for rank in range(1, self._domains()))
+    def is_failing(self) -> bool:
+        """Whether moves are tried, and none succeeds."""
+        return self._failures >= FAILURES_IN_A_ROW and bool(self._moving or self._failed)
 
     @property
-    def on_one_host(self) -> int:
-        """The number of chunks with several replicas, all on one host, although other hosts
-        exist."""
-        return self._sharing_hosts.count(1) if self._hosts() > 1 else 0
+    def sharing_domain(self) -> HandleSet:
+        """The chunks with replicas that share a failure domain, although others exist."""
+        return self.misplaced.within(range(1, self._domains()))
+
+    @property
+    def on_one_host(self) -> HandleSet:
+        """The chunks with several replicas, all on one host, although other hosts exist."""
+        return self._sharing_hosts.within(range(1, min(2, self._hosts())))
 
     def examine(self, handle: int, holders: Sequence[Chunkserver]) -> None:
         """Rank the placement of a fully replicated chunk."""
@@ -220,7 +227,10 @@ class ReplicaMover:
             while self._bytes_per_s:
                 await self._work.wait()
                 self._work = trio.Event()
-                while len(self._moving) < MOVES_AT_ONCE and not self._is_repairing():
+                while len(self._moving) < MOVES_AT_ONCE:
+                    self.rebalancing = None
+                    if self._is_repairing():
+                        break
                     move = await self._next_misplaced() or self._next_to_rebalance()
                     if move is None:
                         break
@@ -265,7 +275,6 @@ class ReplicaMover:
 
     def _next_to_rebalance(self) -> Move | None:
         """The next move from a fuller server to an emptier one."""
-        self.rebalancing = None
         if self._servers.in_maintenance:
             return None
         for source, target in uneven_pairs(self._servers.not_draining()):
@@ -302,6 +311,7 @@ class ReplicaMover:
                 await self._fetch_ahead(move, int(share))
             async with self._locks.exclusively(move.handle):
                 is_done = await self._move_exclusively(move)
+            self._failures = 0 if is_done else self._failures + 1
             if not is_done:
                 self._failed.add(move.handle)
             await trio.sleep_until(earliest_end)

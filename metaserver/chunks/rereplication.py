@@ -6,6 +6,7 @@ knowledge and return what to do.
 
 from __future__ import annotations
 
+import sys
 from collections.abc import Callable, Collection, Sequence
 from typing import NamedTuple
 
@@ -158,6 +159,10 @@ class UnderReplicatedChunks:
     def unavailable(self) -> int:
         """The number of chunks without a good replica on a server that is up."""
         return self._chunks.count(0)
+
+    def repairable(self) -> HandleSet:
+        """The chunks that are not ``unavailable``."""
+        return self._chunks.within(range(1, sys.maxsize))
 
     def some_unavailable(self, most: int) -> list[int]:
         """The first of the ``unavailable`` chunks."""

@@ -37,12 +37,12 @@ from ...fs.messages.disks import (
 )
 from ...fs.messages.hello import CHUNKSERVER
 from ...fs.ports.network import Principal
-from ...fs.process.quantities import format_size
 from ..chunks import locations
 from ..chunks.replica_check import files_only_on
 from ..state.entries import DrainServers, ForgetServers
 from ..state.read_requests import Answer
 from .leader import Leader
+from .prospects import MOVES_FAIL, NO_MOVES, drain_obstacle, drain_stall, separation_obstacle
 from .replica_count import highest_count
 from .server_list import file_list, server_title
 
@@ -153,9 +153,6 @@ def _names(servers: Sequence[int]) -> str:
 
 # --- draining ------------------------------------------------------------------------------------
 
-SAMPLE = 200
-"""The number of chunk lengths that are sampled to estimate how much data a server stores."""
-
 
 def obstacle(leader: Leader, leaving: Collection[int]) -> str:
     """Why ``leaving`` and the servers already draining cannot be drained; empty if they can."""
@@ -173,46 +170,39 @@ def obstacle(leader: Leader, leaving: Collection[int]) -> str:
     ]
     wanted = highest_count(state)
     if not leader.config.move_rate:
-        return "the metaservers are configured with `move_rate = 0`, so nothing is moved"
+        return NO_MOVES
     if len(remaining) < wanted:
         return (
             f"{len(remaining)} chunkservers that are up would be left for {wanted} replicas; add"
             " others first, with `tidefs chunkserver add`"
         )
-    needed_bytes = sum(_stored_bytes(leader, chunkserver) for chunkserver in departing)
-    candidates = [chunkserver.candidate for chunkserver in remaining]
-    free_bytes = sum(candidate.free_bytes for candidate in candidates if candidate.has_space)
-    if needed_bytes > free_bytes:
-        return (
-            f"{format_size(needed_bytes)} must be moved, and the others have"
-            f" {format_size(free_bytes)} free; add others first, with `tidefs chunkserver add`"
-        )
-    return ""
-
-
-def _stored_bytes(leader: Leader, server: locations.Chunkserver) -> int:
-    lengths = [
-        leader.state.length_of_chunk(handle)
-        for handle, _ in zip(server.replicas.handles, range(SAMPLE), strict=False)
-    ]
-    return sum(lengths) * len(server.replicas) // max(1, len(lengths))
+    why = drain_obstacle(leader, departing, remaining)
+    return why or ("" if leaving else drain_stall(leader, departing))
 
 
 def notes(leader: Leader) -> Iterator[str]:
     """Status notes on the replicas that are being moved, with the reasons."""
     moving = leader.maintenance.moving
-    for server in leader.chunkservers.all():
-        if server.draining and server.connected:
-            left = f"being drained: {len(server.replicas):,} chunks are left"
-            is_empty = not (server.replicas or server.is_report_incomplete)
-            yield f"{_name(server)} is {'empty, and can be removed' if is_empty else left}"
-    if count := moving.sharing_domain:
-        label = leader.config.domain_label
-        when = "will be" if leader.chunkservers.in_maintenance else "are being"
-        yield f"{count:,} chunks have replicas with the same {label}: they {when} moved apart"
+    draining = [server for server in leader.chunkservers.up() if server.draining]
+    activity = "waits to be drained" if draining and obstacle(leader, []) else "is being drained"
+    for server in draining:
+        if server.replicas or server.is_report_incomplete:
+            yield f"{_name(server)} {activity}: {len(server.replicas):,} chunks are left"
+        else:
+            yield f"{_name(server)} is empty, and can be removed"
+    if chunks := moving.sharing_domain:
+        why = separation_obstacle(leader, chunks)
+        yield (
+            f"{len(chunks):,} chunks have replicas with the same {leader.config.domain_label}:"
+            f" {why or 'they are being moved apart'}"
+        )
     if moving.rebalancing is not None:
         full, empty = moving.rebalancing
-        yield f"chunks are being moved from {_name(full)} to {_name(empty)}, which has more space"
+        route = f"from {_name(full)} to {_name(empty)}, which has more space"
+        if moving.is_failing:
+            yield f"chunks cannot be moved {route}: {MOVES_FAIL}"
+        else:
+            yield f"chunks are being moved {route}"
 
 
 def _name(server: locations.Chunkserver) -> str:

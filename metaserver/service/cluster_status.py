@@ -10,6 +10,7 @@ from ...fs.messages.meta import GetSpace, Space, Status
 from ...fs.messages.quotas import Owner, OwnerKind
 from ...fs.messages.volumes import Volume, VolumeState
 from ...fs.process.quantities import format_size
+from ..chunks.capacity import Capacity, capacity
 from ..sessions.coherence import Answered
 from ..state.quota_reads import free_bytes_of_owners, owner_notes
 from ..state.read_requests import Answer
@@ -18,7 +19,9 @@ from ..state.snapshots.charges import TOTAL
 from ..state.tables.inode import Inode
 from . import chunkservers
 from .health.checks import alerts
+from .health.outages import by_machine
 from .leader import Leader
+from .prospects import repair_progress
 from .server_list import all_servers
 from .survival import survival
 from .trash_purger import is_full
@@ -39,21 +42,26 @@ async def _space_when_known(leader: Leader, request: GetSpace) -> Answer:
     return Answer(space(leader, request))
 
 
-def space(leader: Leader, request: GetSpace) -> Space:
-    """The free space. It includes what the trash, the pins of backups and absent clients give up
-    on demand."""
+def writable(leader: Leader, replicas: int) -> Capacity:
+    """The space for data with that replica count. The free space includes what the trash, the pins
+    of backups and absent clients give up on demand."""
     tables = leader.state.tables
-    trash = leader.state.tables.trash
+    total_bytes, free_bytes = capacity(
+        leader.chunkservers.all(), max(1, replicas), leader.config.replicas_min
+    )
+    retained = leader.retained_files.sums()
+    spare_bytes = tables.trash.stored_bytes() + tables.pins.held_bytes + retained.stored_bytes
+    return Capacity(total_bytes, min(total_bytes, free_bytes + spare_bytes))
+
+
+def space(leader: Leader, request: GetSpace) -> Space:
+    """The free space of a volume, within its quotas."""
+    tables = leader.state.tables
     number = live_inode_for(leader.state, request.inode)
     volume = tables.volumes.without_trash(leader.state.volume_of(number))
-    replica_count = max(1, leader.state.replica_count_of(volume.root))
-    servers = leader.chunkservers.all()
-    total_bytes = sum(server.total_bytes for server in servers) // replica_count
-    free_bytes = sum(server.free_bytes for server in servers if server.connected) // replica_count
+    total_bytes, free_bytes = writable(leader, leader.state.replica_count_of(volume.root))
     retained = leader.retained_files.sums()
     in_volume = retained.of(Owner(volume.root, OwnerKind.VOLUME, 0))
-    spare_bytes = trash.stored_bytes() + tables.pins.held_bytes + retained.stored_bytes
-    free_bytes = min(total_bytes, free_bytes + spare_bytes)
     free_inodes = -1
     quota_free_bytes = -1
     by_quota = False
@@ -98,7 +106,8 @@ def status(leader: Leader, *, limited: bool) -> Status:
     """The reply for `tidefs status`. ``limited``: the requesting machine has limited access."""
     totals = leader.state.totals
     trash = leader.state.tables.trash
-    found = alerts(leader, limited=limited)
+    found = by_machine(leader, alerts(leader, limited=limited))
+    capacity_bytes, writable_bytes = writable(leader, totals.replicas)
     notes = [*([] if limited else _all_quota_notes(leader)), *_notes(leader)]
     servers = all_servers(leader)
     if limited:  # the paths of disks are not for such a machine
@@ -124,8 +133,10 @@ def status(leader: Leader, *, limited: bool) -> Status:
         alerts=found,
         in_maintenance=sorted(leader.windows.remaining_ms()),
         has_referrals=any(record.location for record in leader.state.tables.volume_states.all()),
-        repair=leader.maintenance.repair_progress(),
+        repair=repair_progress(leader),
         survival=survival(leader),
+        capacity_bytes=capacity_bytes,
+        writable_bytes=writable_bytes,
     )
 
 

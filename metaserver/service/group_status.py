@@ -78,8 +78,8 @@ class GroupView(NamedTuple):
             yield Alert(
                 "MAJORITY_AT_RISK",
                 NOTICE if is_planned else WARNING,
-                f"{up} of {len(voters)} metaservers are up: if one more goes down, nothing can be"
-                " read or changed until one of them is back",
+                f"{up} of {len(voters)} metaservers are up: if one more goes down, no file can be"
+                " read or changed",
                 "" if is_planned else "start or replace the metaservers that are down",
             )
         yield from self._clock_alerts()
@@ -116,6 +116,7 @@ class GroupView(NamedTuple):
                 severity,
                 f"{name} is down: it has been silent for {seconds} s",
                 "" if is_planned else _BRING_BACK,
+                (server,),
             )
             return
         if lag := self.lag_of(server):

@@ -85,6 +85,7 @@ def _members(leader: Leader) -> list[ServerStatus]:
                 total_bytes=disk.total_bytes if own else 0,
                 free_bytes=disk.free_bytes if own else 0,
                 chunks=0,
+                votes=server in group.configuration.voters,
             )
         )
     return found

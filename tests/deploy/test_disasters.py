@@ -134,9 +134,7 @@ def kill_each_machine(site):
     for server, other in zip(site.servers, [*site.servers[1:], site.servers[0]], strict=True):
         server.power_off()
         site.work.advance()
-        wait_until(
-            lambda other=other: {"METASERVER_DOWN", "CHUNKSERVER_DOWN"} <= site.alerts(other)
-        )
+        wait_until(lambda other=other: "MACHINE_DOWN" in site.alerts(other))
         server.boot()
         site.wait_healthy(server)
 

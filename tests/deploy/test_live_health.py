@@ -43,7 +43,23 @@ def test_a_leader_and_a_chunkserver_go_down_in_maintenance(
     assert "has ended; the server is still down" in maintenance("stop").stdout
     shown = tidefs_command("status", cluster.directory, check=False)
     assert shown.returncode == Exit.FAILURE
-    assert "warning CHUNKSERVER_DOWN: chunk-1 is down" in shown.stdout
+    (problem,) = [line for line in shown.stdout.splitlines() if line.startswith("  warning")]
+    assert problem.startswith("  warning SERVERS_DOWN: 2 servers of machine")
+    assert f"({leader['name']}, chunk-1): `tidefs up {cluster.directory}` starts them" in problem
+
+
+def test_three_chunkservers_on_one_disk_promise_no_more_than_they_give(make_cluster):
+    cluster = make_cluster(chunkservers=3, replicas=3, background=True)
+    status = cluster.healthy()
+    disk = shutil.disk_usage(cluster.directory)
+    assert status["capacity_bytes"] == disk.total // 3
+    assert 0 < status["writable_bytes"] < status["capacity_bytes"]
+    assert status["survival"]["losses"] == 0
+    assert cluster.call("status", cluster.directory).stdout.startswith(
+        f"{cluster.directory}: healthy, but does not survive the loss of its only machine\n"
+    )
+    said = cluster.call("up", cluster.directory).stdout
+    assert "3 replicas of chunks, 1 of names and small files" in said
 
 
 def test_lowering_the_replica_count_needs_a_confirmation(make_cluster, tidefs_command):

@@ -4,7 +4,7 @@ import pytest
 import trio
 from tidefs.fs.attributes import Kind
 from tidefs.fs.errors import Code, TideError
-from tidefs.fs.limits import GIB, MIB
+from tidefs.fs.limits import CHUNK_BYTES, GIB, MIB
 from tidefs.fs.messages import meta
 from tidefs.fs.messages.volumes import (
     CreateVolume,
@@ -66,7 +66,7 @@ async def test_space_is_that_of_the_volume(server):
     assert await client.call(meta.GetSpace(inode)) == meta.Space(
         3 * MIB, 2 * MIB, 2, 8, True, quota_free_bytes=2 * MIB
     )
-    assert await client.call(meta.GetSpace()) == meta.Space(20 * GIB, 10 * GIB, 1)
+    assert await client.call(meta.GetSpace()) == meta.Space(20 * GIB, 10 * GIB - CHUNK_BYTES, 1)
     await client.change(SetVolume(work, Settings(bytes_max=1 * MIB)))
     assert (await client.call(meta.GetSpace(work))).free_bytes == 0
     other = await client.create("other", parent=work)

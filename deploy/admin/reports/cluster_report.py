@@ -7,6 +7,7 @@ from dataclasses import fields, replace
 from typing import TYPE_CHECKING
 
 import trio
+from msgspec import structs
 from msgspec.structs import asdict
 
 from ....client.fuse import mountinfo
@@ -44,6 +45,7 @@ from ..leader.target import Target
 from ..mounts.call import SilentProcessError, call_mount
 from ..mounts.client import connection_of
 from ..results import Mount, MountConnection, Server
+from .local_outages import not_running, with_local_outages
 
 if TYPE_CHECKING:
     from . import member_health
@@ -60,34 +62,37 @@ class StatusDraft:
         self.totals = totals
         self.servers: list[Server] = []
         self.mounts: list[Mount] = []
-        self.problems: list[str] = []
         self.notes: list[str] = []
+        """Without the sentences of the alerts."""
         self.alerts: list[Alert] = []
 
     def add(self, alert: Alert) -> None:
-        """Add an alert, and its sentence to the problems or notes."""
+        """Add a finding."""
         self.alerts.append(alert)
-        (self.notes if alert.severity == NOTICE else self.problems).append(alert.sentence())
 
     def rename(self, with_names: Callable[[str], str]) -> None:
-        """Replace server ids by names in all alerts and sentences, so that both stay consistent."""
-        self.problems = [with_names(problem) for problem in self.problems]
+        """Replace server ids by names in all alerts and notes."""
         self.notes = [with_names(note) for note in self.notes]
         self.alerts = [
-            Alert(alert.name, alert.severity, with_names(alert.cause), with_names(alert.remedy))
+            structs.replace(alert, cause=with_names(alert.cause), remedy=with_names(alert.remedy))
             for alert in self.alerts
         ]
 
     def status(self) -> results.Status:
         """The finished status."""
+        problems = [alert.sentence() for alert in self.alerts if alert.severity != NOTICE]
+        notices = [alert.sentence() for alert in self.alerts if alert.severity == NOTICE]
         return replace(
             self.totals,
-            healthy=not self.problems,
+            healthy=not problems,
             servers=tuple(self.servers),
             mounts=tuple(self.mounts),
-            problems=tuple(self.problems),
-            notes=tuple(self.notes),
-            alerts=tuple(results.Alert(**asdict(alert)) for alert in self.alerts),
+            problems=tuple(problems),
+            notes=(*self.notes, *notices),
+            alerts=tuple(
+                results.Alert(alert.name, alert.severity, alert.cause, alert.remedy)
+                for alert in self.alerts
+            ),
         )
 
 
@@ -113,6 +118,8 @@ def report_of(source: str, status: Status) -> StatusDraft:
         in_maintenance=tuple(server_name(ServerId(server)) for server in status.in_maintenance),
         repair=results.Repair(**asdict(status.repair)) if status.repair else None,
         survival=results.Survival(**asdict(status.survival)) if status.survival else None,
+        capacity_bytes=status.capacity_bytes,
+        writable_bytes=status.writable_bytes,
     )
     report = StatusDraft(totals)
     report.servers = [_of_server(server) for server in status.servers]
@@ -238,6 +245,7 @@ def add_local(
     report.mounts = [_mount_report(ref) for ref in users]
     known = {server.id: server for server in report.servers}
     members = []
+    troubles: list[Alert] = []
     for member in cluster.file.members:
         identity = server_name(ServerId(member.server))
         server = known.pop(identity, None) or Server(
@@ -254,9 +262,11 @@ def add_local(
             state = REMOVED if alert.name == "METASERVER_REMOVED" else JOINING
             report.add(alert)
         else:
-            state = _assess_server(report, cluster, member, server)
+            state, alert = _assess_server(report, cluster, member, server)
+            troubles += [structs.replace(alert, servers=(member.server,))] if alert else []
         members.append(replace(server, state=state))
     report.servers = [*members, *known.values()]
+    report.alerts = with_local_outages(report.alerts, troubles, cluster)
     try:
         cluster.check_address()
     except Failure as failure:
@@ -439,30 +449,28 @@ def membership_alert(cluster: Cluster, member: Member, view: GroupView) -> Alert
     return Alert("METASERVER_WAITING", WARNING, f"{member.name} waits to join the group", remedy)
 
 
-def _assess_server(report: StatusDraft, cluster: Cluster, member: Member, server: Server) -> str:
-    """Return the state of a server from the leader's view and the local process, and add its
-    alerts."""
-    state = server.state
+def _assess_server(
+    report: StatusDraft, cluster: Cluster, member: Member, server: Server
+) -> tuple[str, Alert | None]:
+    """Return the state of a server from the leader's view and the local process, and why it does
+    not work."""
     severity = NOTICE if server.id in report.totals.in_maintenance else WARNING
     if not server.pid:
-        state = "down"
         if member.role == METASERVER and is_lost(cluster.member_directory(member)):
-            report.add(from_sentence("METASERVER_DATA_LOST", WARNING, cluster.loss_message(member)))
+            alert = from_sentence("METASERVER_DATA_LOST", WARNING, cluster.loss_message(member))
         elif cluster.lacks_disk(member):
-            report.add(from_sentence("SERVER_NOT_RUNNING", severity, cluster.loss_message(member)))
+            alert = from_sentence("SERVER_NOT_RUNNING", severity, cluster.loss_message(member))
         elif is_fenced(cluster.member_directory(member)):
-            report.add(from_sentence("METASERVER_FENCED", WARNING, cluster.fenced_message(member)))
+            alert = from_sentence("METASERVER_FENCED", WARNING, cluster.fenced_message(member))
         else:
-            cause = f"{server.name} does not run"
-            remedy = f"`tidefs up {shell_word(cluster.directory)}` starts it, or says why it fails"
-            report.add(Alert("SERVER_NOT_RUNNING", severity, cause, remedy))
-    elif state == "down":
-        state = "unreachable"
+            alert = not_running(cluster, [member.server], severity)
+        return "down", alert
+    state = "unreachable" if server.state == "down" else server.state
     if state == "unreachable" and report.totals.reachable:
         cause = f"{server.name} runs (pid {server.pid}), but the leader has no contact with it"
         remedy = f"see {cluster.directory_of(server.name)}/log"
-        report.add(Alert("SERVER_UNREACHABLE", severity, cause, remedy))
-    return state
+        return state, Alert("SERVER_UNREACHABLE", severity, cause, remedy)
+    return state, None
 
 
 def name_servers(report: StatusDraft, target: Target) -> None:

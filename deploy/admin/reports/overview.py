@@ -16,12 +16,21 @@ def summary(cluster: Cluster) -> str:
     status, _ = Target(str(cluster.directory)).run(leader_status)
     replicas = ""  # the cluster file has only the initial replica count
     if not isinstance(status, TideError):
-        replicas = f", {count(status.replicas_wanted, 'replica')} of all data"
+        replicas = f", {_replicas(status)}"
     if whole := _several_machines(cluster, status):
         own = _counted(member.role for member in cluster.file.members)
         return f"{whole}{replicas}; this machine has {own}"
     roles = (METASERVER, CHUNKSERVER)
     return ", ".join(count(len(cluster.file.of(role)), role) for role in roles) + replicas
+
+
+def _replicas(status: Status) -> str:
+    """Names and small files are on the metaservers that vote, whatever the replica count is."""
+    voters = sum(server.role == METASERVER and server.votes for server in status.servers)
+    replicas = count(status.replicas_wanted, "replica")
+    if voters == status.replicas_wanted:
+        return f"{replicas} of all data"
+    return f"{replicas} of chunks, {voters} of names and small files"
 
 
 def _several_machines(cluster: Cluster, status: Status | TideError) -> str:

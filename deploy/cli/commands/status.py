@@ -114,7 +114,7 @@ def _lines(report: Status, access: str, notices: list[str]) -> list[str]:
         missing = report.under_replicated_chunks
         replication = f"{missing:,} under-replicated" if missing else "all fully replicated"
         each = f", at {count(report.replicas, 'replica')} of each chunk"
-        space = f"{format_size(report.free_bytes)} free of {format_size(report.total_bytes)}"
+        space = f"{format_size(report.writable_bytes)} free of {format_size(report.capacity_bytes)}"
         if report.survival and (details := survival_details(report.survival)):
             lines.append(f"survives {details}")
         lines += [
@@ -167,14 +167,15 @@ def _findings(report: Status) -> list[str]:
 
 
 def _repair_line(repair: Repair) -> str:
-    if repair.remaining_s is None:
+    if not repair.chunks_per_s:
         return "repair   running, no chunk copied recently"
-    left = format_duration(repair.remaining_s * 1000, "h min s")
     chunks = (
         f"{repair.chunks_per_s:,.0f}" if repair.chunks_per_s >= 10 else f"{repair.chunks_per_s:.2g}"
     )
     rate = f"{chunks} chunks/s, {format_size(repair.bytes_per_s)}/s"
-    return f"repair   {rate}, about {left} left"
+    if repair.remaining_s is None:
+        return f"repair   {rate}, but it cannot finish"
+    return f"repair   {rate}, about {format_duration(repair.remaining_s * 1000, 'h min s')} left"
 
 
 def _scrub_lines(servers: Sequence[Server]) -> Iterator[str]:

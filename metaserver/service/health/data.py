@@ -17,6 +17,7 @@ from ...state.tables.recovery import EXPIRED, FOR_SPACE, NOT_PINNED
 from ...state.tables.servers import is_replica_count_chosen
 from ..incidents import Incident
 from ..leader import Leader
+from ..prospects import repair_obstacle, separation_obstacle
 from ..replica_count import followers, machine_count
 from ..server_list import file_list, inode_list, server_title
 from .servers import down_chunkservers
@@ -35,14 +36,15 @@ def _missing(leader: Leader) -> Iterator[Alert]:
     if repairable := missing.chunks - missing.lost:
         down = down_chunkservers(leader).keys()
         is_planned = bool(down) and down <= leader.windows.remaining_ms().keys()
-        yield Alert(
-            "REPLICAS_MISSING",
-            NOTICE if is_planned else WARNING,
-            f"{repairable} chunks are under-replicated",
-            ""
-            if is_planned
-            else "wait for re-replication, which needs enough running chunkservers with free space",
-        )
+        cause = f"{repairable} chunks are under-replicated"
+        if is_planned:
+            yield Alert("REPLICAS_MISSING", NOTICE, cause, "")
+        elif why := repair_obstacle(leader):
+            cause += f", and re-replication cannot finish, because {why}"
+            remedy = "start or add chunkservers, free space on them, or lower the replica count"
+            yield Alert("REPLICAS_MISSING", WARNING, cause, remedy)
+        else:
+            yield Alert("REPLICAS_MISSING", WARNING, cause, "wait for re-replication")
 
 
 def _unavailable(leader: Leader, *, with_paths: bool) -> Iterator[Alert]:
@@ -142,15 +144,10 @@ def _count(leader: Leader) -> Iterator[Alert]:
 
 
 def _placement(leader: Leader) -> Iterator[Alert]:
-    count = leader.maintenance.moving.on_one_host
-    if not count:
+    chunks = leader.maintenance.moving.on_one_host
+    if not (count := len(chunks)):
         return
-    if not leader.config.move_rate:
-        remedy = "configure the metaservers with a `move_rate` above 0"
-    elif leader.chunkservers.in_maintenance:
-        remedy = "replicas are moved apart when the maintenance has ended"
-    else:
-        remedy = "wait while replicas are moved apart, which needs free space on another host"
+    remedy = separation_obstacle(leader, chunks) or "wait while replicas are moved apart"
     cause = f"{count:,} chunks have all their replicas on one host, although there are other hosts"
     yield Alert("REPLICAS_ON_ONE_HOST", WARNING, cause, remedy)
 

@@ -79,19 +79,19 @@ def _availability(leader: Leader) -> Iterator[Alert]:
         if server in leader.reverted_servers.remaining():
             continue
         severity, remedy = (NOTICE, "") if server in planned else (WARNING, _START)
-        yield Alert("CHUNKSERVER_DOWN", severity, cause, remedy)
+        yield Alert("CHUNKSERVER_DOWN", severity, cause, remedy, (server,))
     wanted = highest_count(leader.state)
     up = len(leader.chunkservers.up())
     can_write = up >= min(wanted, leader.config.replicas_min)
     if not can_write or up + len(down.keys() & planned) < wanted:
-        yield Alert(
-            "TOO_FEW_CHUNKSERVERS",
-            WARNING,
-            f"{up} chunkservers are up, {wanted} replicas are wanted",
-            "start or add chunkservers, or lower the replica count. If a write waits for them, `rm`"
-            " or `mv` of its file blocks that directory on the writer's mount: kill the writer to"
-            " free it",
-        )
+        cause = f"{up} chunkservers are up, {wanted} replicas are wanted"
+        if not can_write:
+            cause += (
+                ", and writes wait (`rm` or `mv` of such a file blocks its directory on the"
+                " writer's mount, until the writer is killed)"
+            )
+        remedy = "start or add chunkservers, or lower the replica count"
+        yield Alert("TOO_FEW_CHUNKSERVERS", WARNING, cause, remedy)
 
 
 def _reverts(leader: Leader) -> Iterator[Alert]:

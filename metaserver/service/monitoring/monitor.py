@@ -26,10 +26,12 @@ from ...config import MetaserverConfig
 from ...replication.driver import Driver
 from ...state.snapshots.charges import TOTAL
 from ..chunkservers import listed
+from ..cluster_status import writable
 from ..health.checks import alerts
 from ..health.copies import mirror_lags
 from ..leader import Leader
 from ..member_status import MemberView
+from ..prospects import repair_progress
 from ..server_list import all_servers
 from ..survival import survival
 from ..term import Term
@@ -165,7 +167,7 @@ def _totals(leader: Leader) -> Iterator[Sample]:
     yield Sample("chunks_under_replicated", replication.chunks)
     yield Sample("chunks_unavailable", replication.unavailable)
     yield Sample("chunks_lost", replication.lost)
-    if (repair := leader.maintenance.repair_progress()) is not None:
+    if (repair := repair_progress(leader)) is not None:
         yield Sample("repair_chunks_per_second", repair.chunks_per_s)
         yield Sample("repair_bytes_per_second", repair.bytes_per_s)
         if repair.remaining_s is not None:
@@ -179,6 +181,7 @@ def _totals(leader: Leader) -> Iterator[Sample]:
 
 def _chunkservers(leader: Leader) -> Iterator[Sample]:
     servers = listed(leader)
+    yield Sample("space_writable_bytes", writable(leader, leader.state.totals.replicas).free_bytes)
     yield Sample("space_size_bytes", sum(server.total_bytes for server in servers))
     yield Sample(
         "space_free_bytes",

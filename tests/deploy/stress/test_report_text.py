@@ -100,6 +100,15 @@ def test_faults_and_omissions_are_listed():
     } <= set(lines(outcome))
 
 
+def test_every_report_begins_with_the_faults_that_were_not_tried():
+    outcome = violated(faults=["delay", "bitflip"])
+    outcome.omitted = {"fault disk-full": "it needs root"}
+    texts = ["\n".join(report(outcome)).partition("\n\n")[0] for report in (lines, brief)]
+    for top in (*texts, page(outcome).partition("</header>")[0]):
+        assert "Faults that did not come up in the time: bitflip." in top
+        assert "fault disk-full" in top
+
+
 @pytest.mark.parametrize("make", [empty, healthy, violated])
 def test_the_last_line_says_that_the_test_was_interrupted(make):
     outcome = make()

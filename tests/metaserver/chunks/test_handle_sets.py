@@ -2,6 +2,7 @@
 
 import random
 
+import pytest
 from tidefs.metaserver.chunks.handle_sets import HandleSet
 
 
@@ -68,3 +69,11 @@ def test_between_returns_a_range_of_handles():
         wanted = sorted(handle for handle in handles if first <= handle <= last)
         assert (part.lowest(99), len(part)) == (wanted, len(wanted))
         assert part.lowest(2) == wanted[:2]
+
+
+@pytest.mark.parametrize("most", [0, 1, 7, 200, 5_000])
+def test_a_sample_is_spread_evenly(most):
+    handles = [*range(1, 1_500), *range(10_000, 90_000, 1_023)]
+    count = min(most, len(handles))
+    expected = [handles[at * len(handles) // count] for at in range(count)]
+    assert HandleSet(handles).sample(most) == expected

@@ -9,13 +9,18 @@ from tidefs.fs.messages.chunkservers import (
     ForgetChunkservers,
     ListChunkservers,
 )
+from tidefs.fs.messages.meta import GetStatus
+from tidefs.fs.messages.replica_count import SetReplicaCount
 from tidefs.fs.process.config import Size
 from tidefs.tests.metaserver.live import FakeChunkserver, Metaserver, eventually, until
 from tidefs.tests.metaserver.placing import again, numbers, refused, written_file
+from tidefs.tests.metaserver.service.alerts import alerts, clears, says
 
 
 @pytest.fixture
-async def server(tmp_path, nursery):
+async def server(tmp_path, nursery, monkeypatch):
+    monkeypatch.setattr("tidefs.metaserver.chunks.maintenance.BUSY_INTERVAL_MS", 10)
+    monkeypatch.setattr("tidefs.metaserver.chunks.maintenance.IDLE_INTERVAL_MS", 50)
     return await Metaserver(tmp_path, nursery, move_rate=Size(GIB)).start()
 
 
@@ -128,6 +133,56 @@ async def test_a_drain_without_space_is_refused(server):
         return False
 
     await eventually(is_refused)
+
+
+async def test_a_drain_needs_space_on_the_servers_that_lack_the_chunks(server):
+    servers = await in_racks(server, "abc")
+    client, _, _ = await written_file(server, servers, size=60 * MIB)
+    small = FakeChunkserver(server, 21, "here")
+    small.free_bytes = (64 + 50) * MIB
+    await small.start()
+    error = await refused(Code.IN_USE, client.call(DrainChunkservers([11])))
+    assert "60 MiB must be moved, and the others have 50 MiB free for it" in error.detail
+
+
+async def test_a_drain_says_why_it_waits(server):
+    servers = await in_racks(server, "abc")
+    client, _, _ = await written_file(server, servers)
+    target = FakeChunkserver(server, 21, "here")
+    target.failing.add(chunk.CopyChunk)
+    await target.start()
+    await client.call(DrainChunkservers([11]))
+    await says(client, "DRAIN_BLOCKED", "the last moves have all failed")
+    target.free_bytes = MIB
+    await says(client, "DRAIN_BLOCKED", "the others have 0 B free for it")
+    assert any("waits to be drained" in note for note in (await client.call(GetStatus())).notes)
+    target.free_bytes = 10 * GIB
+    target.failing.clear()
+    await until(lambda: not servers[0].chunks)
+    await clears(client, "DRAIN_BLOCKED")
+
+
+async def test_a_dead_server_whose_chunks_were_copied_can_be_drained(server):
+    servers = await in_racks(server, "abcd")
+    client, _, place = await written_file(server, servers)
+    dead = next(one for one in servers if place.handle in one.chunks)
+    dead.stop()
+    await until(lambda: all(place.handle in one.chunks for one in servers))
+    await client.call(DrainChunkservers([dead.number]))
+    assert "DRAIN_BLOCKED" not in await alerts(client)
+
+
+async def test_repair_and_separation_say_when_the_only_target_is_full(server):
+    servers = await in_racks(server, "aab")
+    client, _, _ = await written_file(server, servers)
+    full = FakeChunkserver(server, 21, "there", ("rack=c",))
+    full.free_bytes = MIB
+    await full.start()
+    await says(client, "REPLICAS_ON_ONE_HOST", "that would separate them are full")
+    (note,) = [note for note in (await client.call(GetStatus())).notes if "same rack" in note]
+    assert "that would separate them are full" in note
+    await client.call(SetReplicaCount(4))
+    await says(client, "REPLICAS_MISSING", "cannot finish, because the missing replicas need 1")
 
 
 async def test_only_unneeded_chunkservers_can_be_forgotten(server):

@@ -4,7 +4,7 @@ import pytest
 import trio
 from tidefs.chunkserver.storage.chunk_format import HEADER_OFFSET
 from tidefs.fs.errors import Code, TideError
-from tidefs.fs.limits import GIB, MIB
+from tidefs.fs.limits import CHUNK_BYTES, GIB, MIB
 from tidefs.fs.messages import meta
 from tidefs.fs.messages.chunk import CopyChunk, DeleteChunks, ReportBad, SetVersion
 from tidefs.fs.messages.modlog import BeginLog, Reintegrate
@@ -479,7 +479,7 @@ async def test_space_is_reported_in_bytes_of_one_replica(server):
     await chunkservers(server, 3)
     client = await server.client()
     space = await client.call(meta.GetSpace())
-    assert (space.total_bytes, space.free_bytes) == (20 * GIB, 10 * GIB)
+    assert (space.total_bytes, space.free_bytes) == (20 * GIB, 10 * GIB - CHUNK_BYTES)
 
 
 # --- chunks that were never synced, when machines lose power -------------------------------------

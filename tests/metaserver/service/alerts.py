@@ -17,6 +17,14 @@ async def fires(client, name):
     return next(one for one in (await client.call(meta.GetStatus())).alerts if one.name == name)
 
 
+async def says(client, name, text):
+    async def is_said():
+        found = (await client.call(meta.GetStatus())).alerts
+        return any(one.name == name and text in one.sentence() for one in found)
+
+    await eventually(is_said)
+
+
 async def clears(client, name):
     async def is_gone():
         return name not in await alerts(client)

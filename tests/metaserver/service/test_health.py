@@ -24,6 +24,7 @@ SOURCES = [
     ROOT / "metaserver/service/group_status.py",
     ROOT / "fs/messages/health.py",
     ROOT / "deploy/admin/reports/cluster_report.py",
+    ROOT / "deploy/admin/reports/local_outages.py",
     ROOT / "deploy/admin/reports/member_health.py",
     ROOT / "deploy/local_cluster/supervisor.py",
     ROOT / "fs/messages/recovery.py",

@@ -58,7 +58,8 @@ async def test_no_repair_until_the_window_expires_even_after_a_failover(server):
     await passes(client.call, 600)
     assert not spare.chunks
     names = ("MAINTENANCE", "CHUNKSERVER_DOWN", "REPLICAS_MISSING")
-    assert await alerts(client) == dict.fromkeys(names, NOTICE)
+    alone = {"SINGLE_POINT_OF_FAILURE": WARNING}  # there is one metaserver
+    assert await alerts(client) == dict.fromkeys(names, NOTICE) | alone
 
     await server.stop(crash=True)
     await server.start()
@@ -69,7 +70,7 @@ async def test_no_repair_until_the_window_expires_even_after_a_failover(server):
     await fires(client, "REPLICAS_MISSING")
     await passes(client.call, 600)
     assert not spare.chunks
-    assert (await client.call(meta.GetStatus())).problems == []
+    assert await alerts(client) == dict.fromkeys(names, NOTICE) | alone
 
     await client.call(StartMaintenance([away.number], 1_000))
     await until(lambda: place.handle in spare.chunks)

@@ -414,7 +414,8 @@ async def test_a_quota_deletes_only_the_interrupted_uploads_that_make_a_change_f
 
 
 async def test_a_file_that_is_deleted_later_counts_as_free_and_enters_the_trash(leader):
-    await FakeChunkserver(leader, 1).start()
+    for number in (1, 2):
+        await FakeChunkserver(leader, number).start()
     old, writer = await mounts(leader, 2)
     await writer.change(SetTrash(0, 3_600))
     await writer.change(SetVolume(ROOT, Settings(bytes_max=100)))

@@ -357,7 +357,8 @@ def test_a_power_loss_during_writes_is_no_fault_of_the_disks():
         for file in FILES:
             await contents(reader, file)
         await trio.sleep(30)
-        assert not (await administer(stage, GetStatus())).alerts
+        alerts = (await administer(stage, GetStatus())).alerts
+        assert [alert.name for alert in alerts] == ["SINGLE_POINT_OF_FAILURE"]  # one metaserver
 
     play(scene, chunkservers=2, replicas=2)
 

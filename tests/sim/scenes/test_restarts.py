@@ -51,7 +51,9 @@ def restart_on_slow_disks(stage, prepare) -> None:
 
 
 async def findings(stage) -> dict[str, str]:
-    return {alert.name: alert.cause for alert in (await administer(stage, GetStatus())).alerts}
+    found = {alert.name: alert.cause for alert in (await administer(stage, GetStatus())).alerts}
+    del found["SINGLE_POINT_OF_FAILURE"]  # the stage has one metaserver
+    return found
 
 
 @pytest.mark.parametrize("flaw", ["none", "missing", "damaged", "outdated"])

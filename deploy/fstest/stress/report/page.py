@@ -137,7 +137,7 @@ def _front(outcome: StressOutcome) -> Iterator[str]:
     yield f"{verdict_sign(verdict)} {summary.verdict_sentence(outcome)}</p>"
     yield from _paragraphs([summary.setup_sentence(outcome), summary.as_if_note(outcome)])
     yield from _paragraphs([summary.blind_spot_note(outcome)])
-    yield from _paragraphs(summary.omission_sentences(outcome))
+    yield from _paragraphs(summary.untried_sentences(outcome))
     started = datetime.fromtimestamp(outcome.started_at, UTC)
     yield f"<p><small>Started {started:%Y-%m-%d %H:%M} UTC. To repeat the test:</small></p>"
     yield f'<pre id="command">{as_text(command_line(outcome))}</pre></header>'
@@ -188,7 +188,7 @@ def _over_time(outcome: StressOutcome) -> Iterator[str]:
 
 
 def _faults(outcome: StressOutcome) -> Iterator[str]:
-    yield from _paragraphs(summary.fault_sentences(outcome))
+    yield from _paragraphs([summary.fault_sentence(outcome)])
     if faults := outcome.faults:
         yield f"<details{' open' if len(faults) <= OPEN_FAULTS_MAX else ''}>"
         yield f"<summary>{count(len(faults), 'fault')}, in order</summary>"

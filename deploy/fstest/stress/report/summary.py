@@ -258,22 +258,20 @@ def missed_faults(outcome: StressOutcome) -> list[str]:
     return [kind for kind in outcome.plan.faults if kind not in injected]
 
 
-def fault_sentences(outcome: StressOutcome) -> list[str]:
-    """The number of faults of each kind, and the planned kinds that were never injected."""
-    injected = ", ".join(fault_counts(outcome))
+def fault_sentence(outcome: StressOutcome) -> str:
+    """The number of faults of each kind."""
+    return f"Faults injected: {', '.join(fault_counts(outcome)) or 'none'}."
+
+
+def untried_sentences(outcome: StressOutcome) -> list[str]:
+    """The planned faults that were never injected, then what was omitted, with one sentence for
+    each reason. They limit the verdict, so a report begins with them."""
     missed = ", ".join(missed_faults(outcome))
-    sentences = [f"Faults injected: {injected or 'none'}."]
-    if missed:
-        sentences.append(f"Faults that did not come up in the time: {missed}.")
-    return sentences
-
-
-def omission_sentences(outcome: StressOutcome) -> list[str]:
-    """What was omitted, with one sentence for each reason."""
+    sentences = [f"Faults that did not come up in the time: {missed}."] if missed else []
     names: dict[str, list[str]] = {}
     for name, reason in outcome.omitted.items():
         names.setdefault(reason, []).append(name)
-    return [f"Omitted {', '.join(group)}: {reason}." for reason, group in names.items()]
+    return sentences + [f"Omitted {', '.join(group)}: {reason}." for reason, group in names.items()]
 
 
 def step_table(outcome: StressOutcome, steps: Sequence[WorkloadStep]) -> Table:

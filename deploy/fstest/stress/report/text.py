@@ -12,10 +12,10 @@ from .layout import INDENT, command_lines, tabulated, wrapped
 def lines(outcome: StressOutcome) -> list[str]:
     """The tables, then the checks that did not pass. The last line is the verdict."""
     blocks = [
-        wrapped([summary.setup_sentence(outcome)]),
+        wrapped([summary.setup_sentence(outcome), *summary.untried_sentences(outcome)]),
         tabulated(summary.check_table(outcome)),
         tabulated(summary.workload_table(outcome)),
-        wrapped(summary.fault_sentences(outcome) + summary.omission_sentences(outcome)),
+        wrapped([summary.fault_sentence(outcome)]),
         tabulated(summary.excuse_table(outcome)) + wrapped(summary.excuse_sentences(outcome)),
         *map(_excused_run, summary.excused_outputs(outcome)),
         *(_finding(outcome, check) for check in summary.findings(outcome)),

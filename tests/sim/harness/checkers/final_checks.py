@@ -96,12 +96,12 @@ class Inspector:
             while True:
                 status = await self._ask_leader(GetStatus())
                 # Repaired damage is still reported to operators for a while. A scenario chooses its
-                # replica count on purpose.
+                # replica count and its number of metaservers on purpose.
                 problems = [
                     one.sentence()
                     for one in status.alerts
                     if one.severity != NOTICE
-                    and one.name != "REPLICA_COUNT_LOW"
+                    and one.name not in ("REPLICA_COUNT_LOW", "SINGLE_POINT_OF_FAILURE")
                     and not one.cause.endswith(REPAIRED)
                 ]
                 if not status.chunks_missing_copies and not problems:
