@@ -17,6 +17,7 @@ from ...fs.messages.locations import ServerAddress
 from ...fs.messages.steering import Dismiss
 from ...fs.ports.clock import Clock
 from ...fs.rpc.peer import Peer
+from ..chunks.capacity import replicated_bytes
 from ..chunks.chunk_manager import ChunkManager
 from ..chunks.replica_check import files_only_on
 from ..config import MetaserverConfig
@@ -149,13 +150,21 @@ class Steering:
         )
 
     def _replicas_fitting(self) -> int:
-        """A replica of all data must fit on each chunkserver that gets one, or on several."""
+        """Free space is of no use for data that its chunkserver has already. Each is taken to have
+        the share of the data that it has of the replicas."""
         state = self._state
         replicas = state.totals.replicas
         if not (self._chunks.settled and is_replica_count_automatic(state.tables.kv)):
             return replicas
-        free_bytes = sum(server.free_bytes for server in self._chunks.servers.not_draining())
-        return replicas + free_bytes // max(1, state.totals.stored_bytes)
+        servers = self._chunks.servers.not_draining()
+        data_bytes = max(1, state.totals.stored_bytes)
+        stored = max(1, sum(len(server.replicas) for server in servers))
+        sizes = [
+            server.candidate.usable_bytes + data_bytes * replicas * len(server.replicas) // stored
+            for server in servers
+        ]
+        counts = range(replicas + 1, REPLICAS_DEFAULT + 1)
+        return replicas + sum(replicated_bytes(sizes, count) >= data_bytes for count in counts)
 
     # --- the loop ----------------------------------------------------------------------------
 

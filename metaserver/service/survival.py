@@ -14,7 +14,7 @@ from .replica_count import counts_in_use
 from .server_list import group_of
 
 
-class Observation(NamedTuple):
+class Situation(NamedTuple):
     """What a leader knows of its servers and chunks at one moment."""
 
     sites: Mapping[int, str]
@@ -41,7 +41,7 @@ def survival(leader: Leader) -> Survival:
     census = leader.maintenance.census
     up = [server for server in group.members() if not group.is_down(server)]
     return survival_of(
-        Observation(
+        Situation(
             sites(leader.state, group.configuration),
             group.configuration,
             up,
@@ -55,7 +55,7 @@ def survival(leader: Leader) -> Survival:
     )
 
 
-def survival_of(seen: Observation) -> Survival:
+def survival_of(seen: Situation) -> Survival:
     """Never more than is true. An incomplete observation gives no numbers, except for one machine.
     Does no I/O."""
     servers = [server for server in seen.chunkservers if server.server in seen.sites]

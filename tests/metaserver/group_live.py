@@ -43,25 +43,25 @@ class SetClock(PatientClock):
 class Member(Metaserver):
     """A member of the group. Its disk survives restarts."""
 
-    def __init__(self, directory, server, founders, nursery, host_of, **options):
+    def __init__(self, directory, place, founders, nursery, **options):
         super().__init__(
             directory,
             nursery,
-            server=server,
-            listen=[address_of(directory, server)],
-            host=host_of(server),
+            server=place.server,
+            listen=place.addresses,
+            host=place.host,
             members=[
-                MemberConfig(server=n, host=host_of(n), addresses=[address_of(directory, n)])
-                for n in founders
+                MemberConfig(server=one.server, host=one.host, addresses=one.addresses)
+                for one in founders
             ],
             raft_heartbeat=Duration(20),
             election_timeout=Duration(300),  # each step can be slow on a busy machine
             session_lease=Duration(5_000),
             **options,
         )
-        self.server = server
-        self.address = address_of(directory, server)
-        self.place = ServerAddress(server, host_of(server), [self.address])
+        self.server = place.server
+        (self.address,) = place.addresses
+        self.place = place
         self.running = False
         self.clock = SetClock()
 
@@ -114,11 +114,9 @@ def address_of(directory, server):
 
 
 class LiveGroup:
-    """A group with its members by number. The first ``count`` members are the founders.
-    ``host_of`` gives the host name for a number."""
+    """A group with its members by number. The first ``count`` members are the founders."""
 
-    def __init__(self, directory, nursery, count, host_of=lambda server: "here", **options):
-        self.host_of = host_of
+    def __init__(self, directory, nursery, count, **options):
         self.directory = directory
         self.nursery = nursery
         self.options = options
@@ -126,8 +124,12 @@ class LiveGroup:
         self.members = {n: self._member(n) for n in self.founders}
 
     def _member(self, server, **options):
+        founders = [*map(self._place_of, self.founders)]
         options = self.options | options
-        return Member(self.directory, server, self.founders, self.nursery, self.host_of, **options)
+        return Member(self.directory, self._place_of(server), founders, self.nursery, **options)
+
+    def _place_of(self, server):
+        return ServerAddress(server, "here", [address_of(self.directory, server)])
 
     async def start(self):
         for member in self.members.values():

@@ -1,5 +1,8 @@
 """A group in this process whose member N runs on the machine "mN", and whose leader acts soon."""
 
+from tidefs.deploy.local_cluster.tcp_ports import free_ports
+from tidefs.fs.limits import MEMBERS_MAX
+from tidefs.fs.messages.locations import ServerAddress
 from tidefs.fs.messages.steering import ListPendingWork
 from tidefs.fs.process.config import Duration
 
@@ -10,7 +13,14 @@ from .live import eventually
 class SteeredGroup(LiveGroup):
     def __init__(self, directory, nursery, count, host_of="m{}".format, **options):
         options = {"promote_after": Duration(50), **options}
-        super().__init__(directory, nursery, count, host_of, **options)
+        self._host_of = host_of
+        self._ports = free_ports(MEMBERS_MAX)
+        super().__init__(directory, nursery, count, **options)
+
+    def _place_of(self, server):
+        """Members of different machines do not use each other's Unix sockets."""
+        address = f"tcp:127.0.0.1:{self._ports[server - 1]}"
+        return ServerAddress(server, self._host_of(server), [address])
 
     async def with_spares(self, *servers):
         """Start the founders and these spares, and wait until the leader has used them."""

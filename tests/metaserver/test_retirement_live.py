@@ -109,7 +109,7 @@ async def storing(tmp_path, nursery, replicas):
     (place,) = await client.layout(inode, write=True)
     for chunkserver in chunkservers:
         chunkserver.write(place)
-    await client.commit(inode, [place], 60 << 20)
+    await client.commit(inode, [place], 60 << 20, base=1)
     return server, client, chunkservers
 
 

@@ -6,7 +6,7 @@ from tidefs.fs.messages import meta, raft
 from tidefs.fs.messages.maintenance import StartMaintenance, StopMaintenance
 from tidefs.fs.messages.replica_count import SetReplicaCount
 from tidefs.fs.messages.steering import ListPendingWork
-from tidefs.fs.process.config import Duration
+from tidefs.fs.process.config import Duration, Size
 
 from .live import FakeChunkserver, Metaserver, eventually
 from .service.alerts import fires
@@ -71,8 +71,12 @@ async def test_a_voter_in_maintenance_retains_its_vote(tmp_path, nursery):
     await group.ask_leader(StartMaintenance([2], HOUR_MS))
     for server in (2, 3):
         await group.members[server].stop()
-    voters, _ = await group.settled()
-    assert (2 in voters, 3 in voters) == (True, False)
+
+    async def is_replaced():
+        return 3 not in (await group.members_now())[0]
+
+    await eventually(is_replaced)
+    assert 2 in (await group.settled())[0]
     await group.ask_leader(StopMaintenance([2]))
     await group.becomes([1, 4, 5, 6, 7], [2, 3])
 
@@ -140,14 +144,16 @@ async def test_a_given_replica_count_stays(given, tmp_path, nursery):
 
 @pytest.mark.parametrize("roomy", [0, 1], ids=["all are full", "only the old machine has space"])
 async def test_the_replica_count_waits_for_space(roomy, tmp_path, nursery):
-    server = await Metaserver(tmp_path, nursery, replicas=1, raises_replicas=True).start()
+    server = await Metaserver(
+        tmp_path, nursery, replicas=1, raises_replicas=True, move_rate=Size(0)
+    ).start()
     client = await server.client()
     old, new = FakeChunkserver(server, 11), FakeChunkserver(server, 12)
     await old.start()
     inode = await client.create("file")
     (place,) = await client.layout(inode, write=True)
     old.write(place)
-    await client.commit(inode, [place], 60 << 20)
+    await client.commit(inode, [place], 60 << 20, base=1)
     space = new.free_bytes
     for chunkserver in (old, new)[roomy:]:
         chunkserver.free_bytes = 1 << 20

@@ -13,7 +13,7 @@ from tidefs.fs.process.config import Duration
 from tidefs.metaserver.chunks.placement import Candidate
 from tidefs.metaserver.service.health.redundancy import single_points
 from tidefs.metaserver.service.machines import assign_seats
-from tidefs.metaserver.service.survival import Observation, survival_of
+from tidefs.metaserver.service.survival import Situation, survival_of
 from tidefs.tests.metaserver.live import Metaserver, eventually
 from tidefs.tests.metaserver.placing import again, chunkservers, written_file
 
@@ -30,7 +30,7 @@ def observation(voters, chunkservers, *, down="", full="", counts=(3,), fewest=N
         for server, site in storing.items()
         if site not in down
     ]
-    return Observation(
+    return Situation(
         members | storing, group(*members), up, up, candidates, counts, 2, fewest, True
     )
 
