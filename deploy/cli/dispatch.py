@@ -63,10 +63,12 @@ SECTIONS = {
         "backup": "Back up the files or the metadata of a cluster, or restore them",
         "mirror": "Maintain a standby copy of the volumes on a second cluster",
     },
-    "Servers": {
+    "Servers of this machine": {
         "up": "Create or start a cluster on this machine",
         "down": "Stop a cluster on this machine",
         "restart": "Restart the servers of this machine, one at a time",
+    },
+    "Servers": {
         "access": "Secure a cluster with mutual TLS; grant and revoke access",
         "invite": "Invite another machine to run servers of a cluster",
         "join": "Join a cluster with an invitation, and start servers on this machine",

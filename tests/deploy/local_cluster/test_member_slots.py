@@ -135,9 +135,9 @@ def test_a_port_in_use_blocks_only_one_of_three_metaservers(cluster):
         troubles = cluster.cannot_start(cluster.file.of(METASERVER))
         assert list(troubles) == ["meta-1"]
         assert str(meta(cluster).port) in troubles["meta-1"].message
-        cluster._check_majority(troubles, ["meta-2", "meta-3"])
+        cluster.check_majority(troubles, ["meta-2", "meta-3"])
         with pytest.raises(Failure, match="meta-1"):
-            cluster._check_majority(troubles, ["meta-2"])
+            cluster.check_majority(troubles, ["meta-2"])
 
 
 class TestNewOnes:
