@@ -38,21 +38,26 @@ class Host(Machine):
         words = [self.cluster_directory if word == "DIR" else word for word in line.split()]
         return self.tidefs(*words, *more, check=check)
 
+    @property
+    def address(self):
+        return self.net.address(self.name)
+
     def join(self, inviter, *roles):
         invitation = invitation_in(inviter.run("invite DIR", self.name, *roles).stdout)
+        return self.use_invitation(invitation)
+
+    def use_invitation(self, invitation):
         return self.run(f"join {invitation} DIR").stdout
 
-    def found(self, *options, **settings):
+    def found(self, *options):
         """Create a cluster whose spares soon get votes, and return its invitation."""
-        said = self.run("up DIR --address", self.net.address(self.name), *options).stdout
-        self.configure(promote_after="200ms", **settings)
-        return invitation_in(said)
-
-    def configure(self, **settings):
-        """Restart the servers with these settings of the metaservers."""
-        file = open_cluster(self.cluster_directory).file
-        cluster_file.write(self.cluster_directory, replace(file, metaserver=settings))
+        said = self.run("up DIR --address", self.address, *options).stdout
+        file = replace(
+            open_cluster(self.cluster_directory).file, metaserver={"promote_after": "200ms"}
+        )
+        cluster_file.write(self.cluster_directory, file)
         self.run("restart DIR")
+        return invitation_in(said)
 
     def lose_disks(self):
         self.run("down DIR --force")
@@ -90,6 +95,28 @@ class Host(Machine):
 
     def reads(self, source="DIR"):
         return self.use(source, lambda path: path.read_bytes()) == DATA
+
+
+class LoopbackHost(Host):
+    """A machine that differs from the others only in its loopback address, like a clone with the
+    same host name. Its commands start much faster than those in a namespace."""
+
+    def __init__(self, name, directory):
+        super().__init__(None, name, directory)
+
+    @property
+    def address(self):
+        return f"127.0.0.{NAMES.index(self.name) + 1}"
+
+    def use_invitation(self, invitation):
+        return self.run(f"join {invitation} DIR --address", self.address).stdout
+
+    def _command(self, words, sees_servers=True):
+        return [*TIDEFS, *map(str, words)]
+
+
+def loopback_hosts(stage):
+    return [LoopbackHost(name, stage) for name in NAMES]
 
 
 @contextmanager

@@ -39,7 +39,7 @@ class Site:
         alpha.command("up", "DIR", *sizes, "--address", alpha.address)
         alpha.supervise()
         self.add(alpha, [self.join(server, alpha) for server in others])
-        assert self.status(alpha)["replicas"] == 3
+        wait_until(lambda: self.status(alpha)["replicas"] == 3)
         token = found(r"tidefs mount (\S+) ", others[0].command("access", "add", "DIR", "laptop"))
         self.files.mkdir()
         self.laptop.tidefs("mount", token, self.files)

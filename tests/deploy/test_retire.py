@@ -1,11 +1,13 @@
-"""`tidefs join` and `tidefs retire` on machines that are network namespaces."""
+"""`tidefs join` and `tidefs retire` on several machines."""
 
 import re
 import shutil
 
 import pytest
+from tidefs.deploy.local_cluster.cluster import open_cluster
 from tidefs.deploy.terminal.exits import Exit
-from tidefs.tests.deploy.hosts import DATA, hosts_in, invitation_in
+from tidefs.fs.messages.hello import METASERVER
+from tidefs.tests.deploy.hosts import DATA, hosts_in, invitation_in, loopback_hosts
 from tidefs.tests.deploy.synced_files import SyncedFiles
 from tidefs.tests.waiting import wait_until
 
@@ -14,6 +16,11 @@ pytestmark = [pytest.mark.slow, pytest.mark.mount, pytest.mark.timeout(400)]
 
 @pytest.fixture
 def hosts(stage):
+    return loopback_hosts(stage)
+
+
+@pytest.fixture
+def named_hosts(stage):
     with hosts_in(stage) as made:
         yield made
 
@@ -21,17 +28,15 @@ def hosts(stage):
 def build(founder, *others, options=()):
     invitation = founder.found(*options)
     for host in others:
-        host.run(f"join {invitation} DIR")
+        host.use_invitation(invitation)
     founder.use("DIR", lambda path: path.write_bytes(DATA))
 
 
-def metaservers(host):
-    """The hosts of the voters, and those of the spares."""
-    servers = host.servers()
-    return tuple(
-        sorted(one["host"] for one in servers if one["state"] in states)
-        for states in (("leader", "follower"), ("spare",))
-    )
+def roles(*hosts):
+    """Whether the metaserver of each host is a voter or a spare, as the first host reports it."""
+    states = {int(one["id"], 16): one["state"] for one in hosts[0].servers()}
+    own = (open_cluster(host.cluster_directory).file.of(METASERVER)[0] for host in hosts)
+    return [re.sub("leader|follower", "voter", states[member.server]) for member in own]
 
 
 def wait_healthy(host, machines):
@@ -45,12 +50,12 @@ def test_the_founder_is_retired_under_load(hosts):
     assert beta.status()["replicas"] == 3
     token = re.search(r"mount (\S+) ", alpha.run("access add DIR laptop").stdout)[1]
     assert laptop.reads(token)
-    refused = beta.run("retire DIR alpha --yes", check=False)
+    refused = beta.run("retire DIR 127.0.0.1 --yes", check=False)
     assert (refused.returncode, "join another machine" in refused.stderr) == (Exit.BUSY, True)
     delta.join(beta, "--metaserver", "--chunkserver")
-    unasked = beta.run("retire DIR alpha", check=False)
+    unasked = beta.run("retire DIR 127.0.0.1", check=False)
     assert (unasked.returncode, "--yes" in unasked.stderr) == (Exit.USAGE, True)
-    assert metaservers(beta) == (["alpha", "beta", "gamma"], ["delta"])
+    assert roles(alpha, beta, gamma, delta) == ["voter", "voter", "voter", "spare"]
     shutil.copytree(alpha.cluster_directory / "access", stolen := alpha.directory / "stolen/access")
     shutil.copy(alpha.cluster_directory / "cluster.toml", stolen.parent)
     alpha.run("access list", stolen.parent)
@@ -61,20 +66,20 @@ def test_the_founder_is_retired_under_load(hosts):
     files.start(point)
     try:
         files.advance()
-        assert "alpha is retired" in beta.run("retire DIR alpha --yes").stdout
+        assert "127.0.0.1 is retired" in beta.run("retire DIR 127.0.0.1 --yes").stdout
         files.advance()
     finally:
         files.stop()
     assert (files.errors, files.wrong, files.lost(point)) == ([], [], [])
     wait_healthy(beta, 3)
-    assert metaservers(beta) == (["beta", "delta", "gamma"], [])
+    assert roles(beta, gamma, delta) == ["voter"] * 3
     assert alpha.run("up DIR", check=False).returncode == Exit.FOREIGN
     assert alpha.run("access list", stolen.parent, check=False).returncode != 0
     assert laptop.reads(token.partition("@")[2])
 
 
-def test_a_dead_machine_is_retired_after_a_new_installation(hosts):
-    alpha, beta, gamma, _, _ = hosts
+def test_a_dead_machine_is_retired_after_a_new_installation(named_hosts):
+    alpha, beta, gamma, _, _ = named_hosts
     build(alpha, beta, gamma)
     beta.run("down DIR --force")
     old = beta.cluster_directory.rename(beta.directory / "old")
@@ -97,8 +102,8 @@ def test_a_dead_machine_is_retired_after_a_new_installation(hosts):
 def test_the_only_voter_retires_itself(hosts):
     alpha, beta, *_ = hosts
     build(alpha, beta, options=("--replicas", 1))
-    assert (metaservers(alpha), alpha.status()["replicas"]) == ((["alpha"], ["beta"]), 1)
-    assert "alpha has handed over" in alpha.run("retire DIR alpha --yes").stdout
+    assert (roles(alpha, beta), alpha.status()["replicas"]) == (["voter", "spare"], 1)
+    assert "127.0.0.1 has handed over" in alpha.run("retire DIR 127.0.0.1 --yes").stdout
     wait_until(lambda: beta.all_work(2) and not beta.status()["alerts"])
     assert beta.reads()
 
@@ -106,13 +111,14 @@ def test_the_only_voter_retires_itself(hosts):
 def test_a_retirement_outlives_its_command(hosts, stage):
     alpha, beta, gamma, *_ = hosts
     build(alpha, beta, gamma, options=("--metaservers", 1, "--replicas", 2))
-    assert metaservers(alpha) == (["alpha"], ["beta", "gamma"])
+    assert roles(alpha, beta, gamma) == ["voter", "spare", "spare"]
     with (output := stage / "output").open("w") as file:
-        command = alpha.start("retire", alpha.cluster_directory, "gamma", "--yes", output=file)
-    wait_until(lambda: "gamma: " in output.read_text())
+        command = alpha.start(
+            "retire", alpha.cluster_directory, gamma.address, "--yes", output=file
+        )
+    wait_until(lambda: re.search(r"^\S+: (moving|stopping|removing)", output.read_text(), re.M))
     command.kill()
     command.wait()
-    wait_until(lambda: "gamma" not in alpha.run("access list DIR").stdout)
-    wait_until(lambda: not alpha.status()["alerts"])
-    assert {one["host"] for one in alpha.servers()} == {"alpha", "beta"}
+    wait_until(lambda: len((status := alpha.status())["servers"]) == 4 and not status["alerts"])
+    assert not open_cluster(gamma.cluster_directory).running()
     assert beta.reads()

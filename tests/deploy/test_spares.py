@@ -4,7 +4,7 @@ import re
 import shutil
 
 import pytest
-from tidefs.tests.deploy.hosts import DATA, hosts_in
+from tidefs.tests.deploy.hosts import DATA, invitation_in, loopback_hosts
 from tidefs.tests.waiting import wait_until
 
 pytestmark = [pytest.mark.slow, pytest.mark.mount, pytest.mark.timeout(300)]
@@ -13,11 +13,11 @@ pytestmark = [pytest.mark.slow, pytest.mark.mount, pytest.mark.timeout(300)]
 @pytest.fixture
 def pair(stage):
     """The machines of the only voter, and of a spare."""
-    with hosts_in(stage) as (alpha, beta, *_):
-        beta.run(f"join {alpha.found()} DIR")
-        alpha.use("DIR", lambda path: path.write_bytes(DATA))
-        wait_until(lambda: "are the same" in alpha.run("cluster status DIR --verify").stdout)
-        yield alpha, beta
+    alpha, beta, *_ = loopback_hosts(stage)
+    beta.use_invitation(invitation_in(alpha.run("up DIR --address", alpha.address).stdout))
+    alpha.use("DIR", lambda path: path.write_bytes(DATA))
+    wait_until(lambda: "are the same" in alpha.run("cluster status DIR --verify").stdout)
+    return alpha, beta
 
 
 def wait_spare(host):
@@ -32,15 +32,13 @@ def rejoin(host, done):
 
 def test_a_spare_and_a_voter_change_their_addresses(pair):
     alpha, beta = pair
-    beta.renumber("10.77.0.102")
-    beta.run("cluster readdress DIR 10.77.0.102")
+    beta.run("cluster readdress DIR 127.0.0.102")
     wait_spare(alpha)
-    alpha.renumber("10.77.0.101")
     for host in pair:
-        host.run("cluster readdress DIR 10.77.0.1=10.77.0.101")
+        host.run("cluster readdress DIR 127.0.0.1=127.0.0.101")
     wait_spare(beta)
     said = alpha.run("status DIR", check=False).stdout
-    assert set(re.findall(r"10\.77\.0\.\d+", said)) == {"10.77.0.101", "10.77.0.102"}
+    assert set(re.findall(r"127\.0\.0\.\d+", said)) == {"127.0.0.101", "127.0.0.102"}
     assert beta.reads()
 
 

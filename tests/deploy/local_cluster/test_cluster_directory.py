@@ -99,7 +99,7 @@ def test_a_crash_during_creation_does_not_block_a_retry(tmp_path):
 @pytest.mark.parametrize(
     ("old", "new_text", "words"),
     [
-        ("version = 2", "version = 5", "use the version that wrote it"),
+        ("version = 2", "version = 6", "use the version that wrote it"),
         ("version = 2", "version = 0", "version is 0"),
         ("version = 2", "", "version"),
         ("replicas = 3", "replicas = 4", "4 replicas need as many chunkservers"),

@@ -133,6 +133,8 @@ WITHOUT_EVENTS = {
     "SetWindows",
     "NoteGeneration",
     "ChooseReplicaCount",
+    "RaiseReplicaCount",
+    "SetGoal",
     "NoteBackup",
     "EndHold",
     "AddAccess",
