@@ -281,7 +281,11 @@ def test_removing_a_machine_with_a_metaserver_recommends_a_replacement(embedded)
     token = re.search(
         r"join (\S+)", embedded.call("invite", embedded.directory, "beta", "--metaserver").stdout
     )[1]
-    call("join", token, embedded.directory.parent / "beta", "--address", "127.0.0.1")
+    call("join", token, beta := embedded.directory.parent / "beta", "--address", "127.0.0.1")
+    assert (
+        "tidefs retire" in call("access", "remove", embedded.directory, "beta", check=False).stderr
+    )
+    call("cluster", "remove", beta, "meta-1", "--yes")
     assert (
         "replace-authority" in embedded.call("access", "remove", embedded.directory, "beta").stdout
     )

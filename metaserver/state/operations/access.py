@@ -156,7 +156,7 @@ def check_no_member(
             raise TideError(
                 Code.IN_USE,
                 f"metaserver {server:016x} on {access.name} is a member of the group: remove it"
-                " first, with `tidefs cluster remove` or `replace`",
+                " first, with `tidefs cluster remove`, or the whole machine with `tidefs retire`",
             )
 
 
