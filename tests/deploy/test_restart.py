@@ -7,9 +7,13 @@ from contextlib import contextmanager
 from pathlib import Path
 
 import pytest
-from tidefs.deploy.local_cluster.cluster import open_cluster
+from tidefs.deploy.admin.leader.leader_client import call_leader
+from tidefs.deploy.admin.leader.target import Target
+from tidefs.deploy.admin.servers.restarting import restart
+from tidefs.deploy.local_cluster.cluster import Cluster, open_cluster
 from tidefs.deploy.local_cluster.supervisor import supervisor_of
-from tidefs.deploy.terminal.exits import Exit
+from tidefs.deploy.terminal.exits import Exit, Failure
+from tidefs.fs.messages.chunkservers import ListChunkservers
 from tidefs.fs.process.proc_stat import stat_fields
 from tidefs.tests.deploy.service_manager import service
 from tidefs.tests.deploy.verifying_writer import VerifyingWriter
@@ -112,3 +116,29 @@ def test_a_stopped_server_is_started_before_another_stops(make_cluster):
     wait_until(lambda: follower not in running(cluster))
     done = cluster.call("restart", cluster.directory)
     assert done.stdout.startswith(f"restarted {follower}, chunk-1, ")
+
+
+@pytest.mark.parametrize(
+    ("metaservers", "frozen", "awaited"),
+    [(1, "chunk-1", "the report of chunk-1"), (3, "meta-2", "meta-2 to catch up")],
+)
+def test_the_restart_ends_if_the_cluster_does_not_recover(
+    make_cluster, monkeypatch, metaservers, frozen, awaited
+):
+    cluster = make_cluster(metaservers=metaservers)
+    target = Target(str(cluster.directory))
+    wait_until(
+        lambda: [one.state for one in call_leader(target, ListChunkservers()).servers] == ["up"]
+    )
+    pid, stop = running(cluster)[frozen], Cluster.stop
+
+    def stop_and_freeze_another(*arguments, **options):
+        stop(*arguments, **options)
+        os.kill(pid, signal.SIGSTOP)
+
+    monkeypatch.setattr(Cluster, "stop", stop_and_freeze_another)
+    try:
+        with pytest.raises(Failure, match=f"still waits for {awaited}"):
+            restart(target, ["meta-1"], timeout_ms=8_000)
+    finally:
+        os.kill(pid, signal.SIGCONT)

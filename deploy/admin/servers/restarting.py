@@ -185,8 +185,7 @@ def _awaited(
         pids = {server.server: server.pid for server in now.status.servers}
         if pids.get(member.server) != target.cluster.running().get(member.name):
             serving = serving - {member.server}  # the leader still lists the old process
-    listed = {server.server for server in now.status.servers}
-    wanted = before.serving & listed | ({member.server} if member.role == CHUNKSERVER else set())
+    wanted = before.serving | ({member.server} if member.role == CHUNKSERVER else set())
     if silent := sorted(map(target.servers(CHUNKSERVER).name_of, wanted - serving)):
         return f"the report of {', '.join(silent)}"
     configuration = now.view.configuration
