@@ -15,9 +15,13 @@ NO_MOVES = "the metaservers are configured with `move_rate = 0`, so nothing is m
 MOVES_FAIL = "the last moves have all failed; the leader's log says why"
 
 
-def _fit(leader: Leader, handles: HandleSet, targets: Sequence[Chunkserver]) -> Fit:
-    """Whether ``targets`` have space for all replicas of these chunks that they lack."""
+def _fit(
+    leader: Leader, handles: HandleSet, targets: Sequence[Chunkserver], default_count: int = 0
+) -> Fit:
+    """Whether ``targets`` have space for all replicas of these chunks that they lack.
+    ``default_count``: a higher replica count that the cluster is about to get."""
     state = leader.state
+    volumes = state.tables.volumes
     usable_bytes = {server.server: server.candidate.usable_bytes for server in targets}
     sample = handles.sample(SAMPLE)
     demands = []
@@ -27,20 +31,33 @@ def _fit(leader: Leader, handles: HandleSet, targets: Sequence[Chunkserver]) -> 
         # A stale or damaged replica is replaced where it is.
         holders = {server.server for server in leader.chunkservers.holders(handle)}
         holders &= usable_bytes.keys()
-        if (copies := state.replica_count_for(handle, chunk) - len(holders)) > 0:
+        wanted = state.replica_count_for(handle, chunk)
+        if volumes.exists(chunk.volume) and not volumes.get(chunk.volume).copies:
+            wanted = max(wanted, default_count)
+        if (copies := wanted - len(holders)) > 0:
             size_bytes = max(1, state.length_of_chunk(handle)) * len(handles) // len(sample)
             demands.append(Demand(size_bytes, copies, holders))
     return fit(demands, usable_bytes)
+
+
+def _chunks_on(servers: Sequence[Chunkserver]) -> HandleSet:
+    handles = HandleSet()
+    for server in servers:
+        handles.update(server.replicas.handles)
+    return handles
+
+
+def fit_of_count(leader: Leader, replicas: int) -> Fit:
+    """Whether the chunks fit if the cluster's replica count is raised to ``replicas``."""
+    servers = leader.chunkservers
+    return _fit(leader, _chunks_on(servers.all()), servers.not_draining(), replicas)
 
 
 def drain_obstacle(
     leader: Leader, departing: Sequence[Chunkserver], remaining: Sequence[Chunkserver]
 ) -> str:
     """Why the replicas on ``departing`` cannot move to ``remaining``; empty if they can."""
-    handles = HandleSet()
-    for server in departing:
-        handles.update(server.replicas.handles)
-    found = _fit(leader, handles, remaining)
+    found = _fit(leader, _chunks_on(departing), remaining)
     if found.is_short:
         return (
             f"{format_size(found.needed_bytes)} must be moved, and the others have"

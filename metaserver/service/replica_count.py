@@ -11,6 +11,7 @@ from ..state.machine import State
 from ..state.read_requests import Answer
 from ..state.records import ServerRecord, VolumeRecord
 from .leader import Leader
+from .prospects import fit_of_count
 
 
 def followers(state: State) -> list[VolumeRecord]:
@@ -100,10 +101,10 @@ def _warnings(leader: Leader, replicas: int) -> Iterator[str]:
     if (machines := machine_count(state)) < replicas:
         where = "one machine" if machines == 1 else f"{machines} machines"
         yield f"the chunkservers are on {where}, so replicas of a chunk share a machine"
-    stored_bytes = sum(volume.stored_bytes for volume in followers(state))
-    needed_bytes = stored_bytes * (replicas - state.totals.replicas)
-    if needed_bytes > (free_bytes := sum(server.free_bytes for server in up)):
-        yield (
-            f"the new replicas need {format_size(needed_bytes)}, and the chunkservers have"
-            f" {format_size(free_bytes)} free"
-        )
+    if state.totals.replicas < replicas <= len(up):
+        found = fit_of_count(leader, replicas)
+        if found.is_short:
+            yield (
+                f"the new replicas need {format_size(found.needed_bytes)}, and the chunkservers"
+                f" that lack them have {format_size(found.possible_bytes)} free"
+            )

@@ -54,7 +54,7 @@ def test_up_status_down(cluster, tidefs_command, wait_until):
     assert "nothing was running" in cluster.down().stdout
     done = tidefs_command("status", cluster.directory, check=False)
     assert done.returncode == Exit.UNREACHABLE
-    assert "chunk-2 does not run: `tidefs up" in done.stdout
+    assert f"{', '.join(pids)} do not run: `tidefs up" in done.stdout
 
 
 def test_a_second_up_starts_the_stopped_servers(cluster, tidefs_command, wait_until):

@@ -44,8 +44,8 @@ def test_a_leader_and_a_chunkserver_go_down_in_maintenance(
     shown = tidefs_command("status", cluster.directory, check=False)
     assert shown.returncode == Exit.FAILURE
     (problem,) = [line for line in shown.stdout.splitlines() if line.startswith("  warning")]
-    assert problem.startswith("  warning SERVERS_DOWN: 2 servers of machine")
-    assert f"({leader['name']}, chunk-1): `tidefs up {cluster.directory}` starts them" in problem
+    assert problem.startswith(f"  warning SERVERS_DOWN: {leader['name']}, chunk-1 do not run")
+    assert f"`tidefs up {cluster.directory}` starts them" in problem
 
 
 def test_three_chunkservers_on_one_disk_promise_no_more_than_they_give(make_cluster):

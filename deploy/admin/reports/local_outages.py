@@ -25,7 +25,7 @@ def with_local_outages(
     of_leader: Sequence[Alert], local: Sequence[Alert], cluster: Cluster
 ) -> list[Alert]:
     """All findings. Each of ``local`` is about one server. The leader's finding about servers that
-    are merely stopped gets the local remedy; one that ``local`` explains otherwise is dropped."""
+    are merely stopped gets the local text; one that ``local`` explains otherwise is dropped."""
     stopped = [
         alert for alert in local if alert == not_running(cluster, alert.servers, alert.severity)
     ]
@@ -37,7 +37,7 @@ def with_local_outages(
             found.append(alert)
         elif unreported.issuperset(alert.servers):
             # The leader notices some servers later than others. One command starts them all.
-            found.append(replace(alert, remedy=not_running(cluster, alert.servers, WARNING).remedy))
+            found.append(replace(not_running(cluster, unreported, WARNING), name=alert.name))
             unreported.clear()
     if unreported:
         found.append(not_running(cluster, unreported, WARNING))

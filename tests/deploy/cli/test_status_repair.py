@@ -25,4 +25,7 @@ def test_the_rate_and_the_remaining_time_are_shown_only_during_a_repair():
     assert shown(RepairProgress(0.25, 16 * MIB, 18_000))[0] == [
         "repair   0.25 chunks/s, 16 MiB/s, about 5 h left"
     ]
+    assert shown(RepairProgress(2.0, 1024, None))[0] == [
+        "repair   2 chunks/s, 1 KiB/s, but it cannot finish"
+    ]
     assert shown(RepairProgress(0.0, 0, None))[0] == ["repair   running, no chunk copied recently"]

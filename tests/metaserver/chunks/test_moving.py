@@ -181,7 +181,8 @@ async def test_repair_and_separation_say_when_the_only_target_is_full(server):
     await says(client, "REPLICAS_ON_ONE_HOST", "that would separate them are full")
     (note,) = [note for note in (await client.call(GetStatus())).notes if "same rack" in note]
     assert "that would separate them are full" in note
-    await client.call(SetReplicaCount(4))
+    warnings = (await client.call(SetReplicaCount(4))).warnings
+    assert "the chunkservers that lack them have 0 B free" in warnings[-1]
     await says(client, "REPLICAS_MISSING", "cannot finish, because the missing replicas need 1")
 
 
