@@ -14,6 +14,8 @@ value is the packed ``TrashIndex`` of the entries after the cookie. The kernel a
 may list the directory to read it (xattr(7))."""
 ACL_XATTR = b"user.tidefs.trash.acl"
 """The access ACL that a restore gives back to a file in the trash."""
+STATE_XATTR = b"user.tidefs.trash.state"
+"""The packed ``TrashState`` of a volume, on the top directory of its trash, even if it is empty."""
 
 NO_USER = -1
 ID_BYTES = 4
@@ -79,6 +81,14 @@ class TrashIndex(Message):
 
     entries: list[IndexEntry]
     end: bool
+
+
+class TrashState(Message):
+    """``retention_s``: the volume's own retention, or else the cluster's. While ``version`` is the
+    same, so are the names in the trash. Another metaserver may state another version."""
+
+    retention_s: int
+    version: int
 
 
 class Restored(Message):

@@ -16,7 +16,14 @@ from ...fs.errors import Code, TideError
 from ...fs.limits import READDIR_ENTRIES_MAX
 from ...fs.messages import meta
 from ...fs.messages.base import Message, Request
-from ...fs.messages.trash import ACL_XATTR, INDEX_XATTR, IndexEntry, TrashIndex
+from ...fs.messages.trash import (
+    ACL_XATTR,
+    INDEX_XATTR,
+    STATE_XATTR,
+    IndexEntry,
+    TrashIndex,
+    TrashState,
+)
 from ...fs.snapshot_inodes import TRASH, TRASH_ALIAS, TRASH_FILES, TRASH_NAME, split
 from . import trash_view
 from .earlier import trash_bin_reads
@@ -135,6 +142,8 @@ def _xattr(tables: Tables, number: int, name: bytes) -> bytes:
     if cookie != name and cookie.isdigit() and len(cookie) < len(str(NUMBER_MAX)):
         return pack(_index(tables, number, int(cookie)))
     view, own = split(number)
+    if name == STATE_XATTR and view == TRASH:
+        return pack(TrashState(tables.trash.retention_s(own) or 0, tables.trash.tree.version(own)))
     if name == ACL_XATTR and view == TRASH_FILES:
         value = tables.xattrs.get(own, ACCESS)
     else:

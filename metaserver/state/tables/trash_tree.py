@@ -69,8 +69,15 @@ class TrashTree:
         self._recorded_in = 0
         self._deletions = 0
         """The deletions in that entry. Each adds a nanosecond, so that a batch keeps its order."""
+        self._loaded_at = totals.applied_index
+        self._changed_at: dict[int, int] = {}
+        """The log index of the last change of each volume's tree since then. It is not stored."""
 
     # --- reading
+
+    def version(self, volume: int) -> int:
+        """A log index after which the tree of a volume has not changed."""
+        return self._changed_at.get(volume, self._loaded_at)
 
     def top(self, volume: int) -> TrashDirectory | None:
         """The parent of a volume's hourly directories; None: nothing was ever deleted in it."""
@@ -329,6 +336,7 @@ class TrashTree:
     def put(self, directory: TrashDirectory) -> None:
         """Write a directory that has changed."""
         directory.version += 1
+        self._changed_at[directory.volume] = self._totals.applied_index + 1  # the current entry
         self._kv.put(records.directory_key(directory.number), records.packed(directory))
 
     def _enter(self, directory: TrashDirectory, name: bytes, entry: TrashEntry) -> int:

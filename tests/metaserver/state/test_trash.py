@@ -16,14 +16,16 @@ from tidefs.fs.messages.snapshots import SetTrash
 from tidefs.fs.messages.trash import (
     ACL_XATTR,
     INDEX_XATTR,
+    STATE_XATTR,
     Actor,
     Restore,
     RestoreEntries,
     TrashIndex,
+    TrashState,
 )
 from tidefs.fs.messages.volumes import CreateVolume, RemoveVolume, Settings, SetVolume
 from tidefs.fs.permissions import READ, SEARCH, User, permits
-from tidefs.fs.snapshot_inodes import split
+from tidefs.fs.snapshot_inodes import TRASH, inode_in, split
 from tidefs.metaserver.state import keys
 from tidefs.metaserver.state.check.invariants import check
 from tidefs.metaserver.state.entries import PurgeHour, Reap, ReserveHandles
@@ -79,6 +81,32 @@ def test_a_removed_tree_is_listed_and_restored_as_it_was(trash, seed):
     assert look(trash.state, 1) == seen
     assert at(trash, restored, b"file 0") == files[b"file 0"].inode, "the same inode: no copy"
     assert trash.state.tables.trash.inodes() == 0
+
+
+def test_the_state_has_the_retention_and_follows_only_the_names_of_its_trash(trash):
+    def state(volume=1):
+        request = meta.GetXattr(inode_in(TRASH, volume), STATE_XATTR)
+        return decode(TrashState, ask(trash.state, request).message.value)
+
+    other = trash.do(CreateVolume("other", 1, b"other", 0o755, 0, 0, Settings())).root
+    trash.do(SetTrash(other, 60))
+    untouched = state(other)
+    assert (state().retention_s, untouched.retention_s) == (DAY_S, 60)
+    versions = [state().version]
+    project = trash.directory(b"project")
+    trash.directory(b"empty", project)
+    trash.file(b"file", project)
+    assert state().version == versions[0]
+    for change in (
+        lambda: trash.do(meta.Unlink(project, b"file")),
+        lambda: trash.do(meta.RemoveDirectory(project, b"empty")),
+        lambda: move_back(trash, at(trash, *hours(trash), b"project"), b"empty", 1, b"back"),
+        lambda: purge_all(trash),
+    ):
+        change()
+        versions.append(state().version)
+    assert len(set(versions)) == len(versions)
+    assert state(other) == untouched
 
 
 def test_the_size_of_a_directory_is_the_number_of_its_entries(trash):
