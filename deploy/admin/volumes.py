@@ -44,12 +44,20 @@ _STATES = {
 async def reports(leader: RequestSender) -> list[results.Volume]:
     """Report all volumes. The first one contains the root of the file system."""
     found = (await leader.call(ListVolumes())).volumes
-    directories = Directories(leader, ROOT)
-    sees_root = _sees_root(found)
-    return [
-        await _described(leader, volume, await _path(directories, volume, sees_root=sees_root))
-        for volume in found
-    ]
+    paths = await paths_below(leader, ROOT, found)
+    return [await _described(leader, volume, paths[volume.root]) for volume in found]
+
+
+async def paths_below(
+    leader: RequestSender, top: int, volumes: list[Volume]
+) -> dict[int, bytes | None]:
+    """The path from the directory ``top`` to the root of each listed volume, as in ``_path``."""
+    directories = Directories(leader, top)
+    sees_root = _sees_root(volumes)
+    return {
+        volume.root: await _path(directories, volume, top, sees_root=sees_root)
+        for volume in volumes
+    }
 
 
 async def report(leader: RequestSender, name: str) -> results.Volume:
@@ -249,11 +257,11 @@ async def _inode(leader: RequestSender, path: str) -> int:
 async def _report(
     leader: RequestSender, volume: Volume, *, sees_root: bool = True
 ) -> results.Volume:
-    path = await _path(Directories(leader, ROOT), volume, sees_root=sees_root)
+    path = await _path(Directories(leader, ROOT), volume, ROOT, sees_root=sees_root)
     return await _described(leader, volume, path)
 
 
-async def _described(leader: RequestSender, volume: Volume, path: str | None) -> results.Volume:
+async def _described(leader: RequestSender, volume: Volume, path: bytes | None) -> results.Volume:
     referral = None
     if volume.state is VolumeState.REFERRAL:
         try:
@@ -263,7 +271,7 @@ async def _described(leader: RequestSender, volume: Volume, path: str | None) ->
                 raise
     return results.Volume(
         name=volume.name,
-        path=path or "",
+        path=shown(path or b""),
         stored_bytes=volume.stored_bytes,
         bytes_max=volume.bytes_max,
         inodes=volume.inodes,
@@ -280,18 +288,20 @@ async def _described(leader: RequestSender, volume: Volume, path: str | None) ->
     )
 
 
-async def _path(directories: Directories, volume: Volume, *, sees_root: bool) -> str | None:
-    """Return the path of a volume; empty if it is not reachable from the root, and None if this
+async def _path(
+    directories: Directories, volume: Volume, top: int, *, sees_root: bool
+) -> bytes | None:
+    """Return the path of a volume; empty if it is not reachable from ``top``, and None if this
     machine may not know the path."""
-    if volume.root == ROOT:
-        return "/"
+    if volume.root == top:
+        return b"/"
     if not volume.parent:
         # The leader omits the parent for a machine that is limited to a directory.
-        return "" if sees_root else None
+        return b"" if sees_root else None
     try:
         above = (await directories.paths([volume.parent])).get(volume.parent)
     except TideError as error:
         if error.code is not Code.WRONG_ROLE:
             raise
         return None
-    return "" if above is None else shown(above + b"/" + volume.entry)
+    return b"" if above is None else above + b"/" + volume.entry

@@ -1,9 +1,11 @@
 """All snapshots and schedules of a cluster, with the paths of their directories."""
 
+import os
 from typing import NamedTuple
 
 from ....fs.messages.own_snapshots import ListedSnapshot, ListSchedules, ScheduleState
 from ....fs.messages.snapshot_usage import ListSnapshotUsage
+from ....fs.messages.volumes import ListVolumes
 from .. import results
 from ..leader.batching import RequestSender
 from ..leader.paths import ROOT, Directories, shown
@@ -18,6 +20,28 @@ class Listing(NamedTuple):
 
 async def all_snapshots(leader: RequestSender) -> list[results.Snapshot]:
     """All snapshots, the oldest first."""
+    found = await _all_listed(leader)
+    paths = await _paths(leader, {listed.snapshot.directory for listed in found})
+    return [snapshot_of(listed, paths.get(listed.snapshot.directory, "")) for listed in found]
+
+
+async def by_volume(leader: RequestSender) -> dict[str, list[results.Snapshot]]:
+    """The snapshots of each volume, the oldest first. Their paths begin at the volume's root, and
+    are not escaped."""
+    volumes = (await leader.call(ListVolumes())).volumes
+    names = {volume.root: volume.name for volume in volumes if not volume.removed}
+    found = await _all_listed(leader)
+    directories = {listed.snapshot.directory for listed in found}
+    places = await Directories(leader, ROOT).places(directories, names)
+    grouped: dict[str, list[results.Snapshot]] = {name: [] for name in names.values()}
+    for listed in found:
+        if place := places.get(listed.snapshot.directory):
+            root, path = place
+            grouped[names[root]].append(snapshot_of(listed, os.fsdecode(path or b"/")))
+    return grouped
+
+
+async def _all_listed(leader: RequestSender) -> list[ListedSnapshot]:
     found: list[ListedSnapshot] = []
     after = 0
     end = False
@@ -26,8 +50,7 @@ async def all_snapshots(leader: RequestSender) -> list[results.Snapshot]:
         found += [ListedSnapshot(usage.snapshot, usage.held_bytes) for usage in page.snapshots]
         after = page.next
         end = page.end
-    paths = await _paths(leader, {listed.snapshot.directory for listed in found})
-    return [snapshot_of(listed, paths.get(listed.snapshot.directory, "")) for listed in found]
+    return found
 
 
 async def all_schedules(leader: RequestSender) -> list[results.Schedule]:
