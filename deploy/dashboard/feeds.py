@@ -55,7 +55,7 @@ class Feed:
         self._lateness = trio.CancelScope()
 
     def publish(self, value: Any, **details: Any) -> None:
-        """Send a value to all listeners, unless it equals the previous value."""
+        """Send a value to all listeners."""
         self._send({"value": value, **details})
 
     def fail(self, message: str) -> None:
@@ -64,11 +64,9 @@ class Feed:
 
     def _send(self, data: dict[str, Any]) -> None:
         self._has_failed = "error" in data
-        event = f"event: {self.name}\ndata: {to_json(data)}\n\n".encode()
-        if event != self.event:
-            self.event = event
-            for stream in self.streams:
-                stream.notify(self)
+        self.event = f"event: {self.name}\ndata: {to_json(data)}\n\n".encode()
+        for stream in self.streams:
+            stream.notify(self)
 
     async def run(self, produce: Producer) -> None:
         """Run the producer, and restart it after each error."""
@@ -204,12 +202,15 @@ def _linger(feed: Feed) -> None:
 
 
 class EventStream(Response):
-    """The server-sent events of one tab. A slow tab skips values, so nothing accumulates."""
+    """The server-sent events of one tab. A slow tab skips values, so nothing accumulates. An
+    event that equals the previous one is only a comment with the feed's name, from which the tab
+    knows the age of its value."""
 
     def __init__(self, feeds: Feeds, names: set[str]) -> None:
         self._feeds = feeds
         self._names = names
         self._changed: set[Feed] = set()
+        self._sent: dict[str, bytes] = {}
         self._wakeup = trio.Event()
 
     def notify(self, feed: Feed) -> None:
@@ -231,7 +232,12 @@ class EventStream(Response):
     async def _send_events(self, send: Send) -> None:
         while True:
             changed, self._changed, self._wakeup = self._changed, set(), trio.Event()
-            text = b"".join(feed.event for feed in changed) or b":\n\n"
+            text = b"".join(map(self._news_of, changed)) or b":\n\n"
             await send({"type": "http.response.body", "body": text, "more_body": True})
             with trio.move_on_after(HEARTBEAT_S):
                 await self._wakeup.wait()
+
+    def _news_of(self, feed: Feed) -> bytes:
+        is_repeated = feed.event == self._sent.get(feed.name)
+        self._sent[feed.name] = feed.event
+        return f": {feed.name}\n\n".encode() if is_repeated else feed.event

@@ -124,7 +124,8 @@ class Overview:
         return status, view, _by_domain(status, listed) | {"domains_unknown": unknown}
 
     async def produce_activity(self, feed: Feed) -> None:
-        """Publish the rates of the whole cluster for the last HISTORY_S, as one list per rate."""
+        """Publish the rates of the whole cluster for the last HISTORY_S, as one list per rate,
+        and the latest rates of each active client."""
 
         async def call() -> Activity:
             return await (await self._context.connection.reader()).call(GetActivity())
@@ -145,7 +146,8 @@ class Overview:
                 self._samples.popleft()
             series = {name: [sample.get(name) for _, sample in self._samples] for name in rates}
             times = [time_s for time_s, _ in self._samples]
-            feed.publish({"times": times, "series": series})
+            clients = interval.as_builtins()["clients"]
+            feed.publish({"times": times, "series": series, "clients": clients})
 
     def _mark_gap(self) -> None:
         if self._samples and self._samples[-1][1]:

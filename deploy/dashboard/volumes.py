@@ -1,4 +1,4 @@
-"""The Volumes page: the feeds of volumes and quotas, and their changes."""
+"""The Volumes page: the feeds of volumes, snapshots and quotas, and their changes."""
 
 from collections.abc import Awaitable, Callable
 from typing import Any, Literal, TypeVar
@@ -10,9 +10,13 @@ from starlette.routing import Route
 from ...client.modes import MODES
 from ...fs.errors import TideError
 from ...fs.process.quantities import parse_retention, parse_size
+from ..admin.results import Snapshot
+from ..admin.snapshots import lists
 from ..terminal.exits import Failure
 from .context import Context
 from .feeds import polled
+from .files.browsing import ELSEWHERE
+from .trash_states import trash_states
 from .web import body, get, post
 
 T = TypeVar("T")
@@ -71,7 +75,9 @@ class _Quota(_Named):
 def routes(context: Context) -> list[Route]:
     """The routes of the page. Also registers its feeds."""
     admin = context.admin
-    context.feeds.add("volumes", polled(lambda feed: admin.list_volumes()))
+    context.feeds.add("volumes", polled(lambda feed: _volumes(context)))
+    context.feeds.add("snapshots", polled(lambda feed: _snapshot_counts(context)))
+    context.feeds.add("snapshots:", polled(lambda feed: _snapshots(context, feed.argument)))
     context.feeds.add("quotas:", polled(lambda feed: admin.list_quotas(feed.argument)))
 
     def change(name: str, kind: type[T], apply: Callable[[T], Awaitable[Any]]) -> Route:
@@ -119,6 +125,24 @@ def routes(context: Context) -> list[Route]:
         change("retention", _Retention, set_retention),
         change("quota", _Quota, set_quota),
     ]
+
+
+async def _volumes(context: Context) -> list[dict[str, Any]]:
+    """The volumes, each with the retention of its trash; None if that is not known."""
+    volumes = await context.admin.list_volumes()
+    roots = [one.inode for one in volumes if not (one.removed or one.state in ELSEWHERE)]
+    states = await trash_states(await context.connection.reader(), roots)
+    retentions = {root: state.retention_s for root, state in states.items()}
+    return [vars(volume) | {"trash_s": retentions.get(volume.inode)} for volume in volumes]
+
+
+async def _snapshot_counts(context: Context) -> list[tuple[str, int]]:
+    found = await lists.by_volume(await context.connection.reader())
+    return [(volume, len(snapshots)) for volume, snapshots in found.items()]
+
+
+async def _snapshots(context: Context, volume: str) -> list[Snapshot]:
+    return (await lists.by_volume(await context.connection.reader())).get(volume, [])
 
 
 def _bytes_max(text: str | None) -> int | None:

@@ -5,6 +5,7 @@ suspended dashboard delays no client, and an idle dashboard has no session.
 """
 
 import errno
+import hashlib
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 from pathlib import PurePosixPath
@@ -56,6 +57,12 @@ def number(request: Request, name: str) -> int:
     """A parameter that is a whole number; 0 if it is absent."""
     text = parameters(request).get(name) or "0"
     return arguments.number(name, int(text) if text.isascii() and text.isdigit() else text)
+
+
+def version_of(*sources: object) -> str:
+    """A short text that changes with the sources of an answer. A page sends it back as the
+    parameter ``known``, which saves the work for an unchanged answer."""
+    return hashlib.sha256(ascii(sources).encode()).hexdigest()[:32]
 
 
 @asynccontextmanager

@@ -12,8 +12,9 @@ from ....client.api.results import Snapshot, Stat
 from ....fs.snapshot_inodes import is_in_snapshot, split
 from ...admin.tasks import run_all
 from ..context import Context
+from ..web import parameters
 from .browsing import Fields, described
-from .places import BrowsedPath, connected, inode_number, number
+from .places import BrowsedPath, connected, inode_number, number, version_of
 
 PAGE_SNAPSHOTS = 200
 _NOT_THERE = (errno.ENOENT, errno.ENOTDIR, errno.ELOOP, errno.ESTALE, errno.ENAMETOOLONG)
@@ -26,7 +27,8 @@ class _Candidate(NamedTuple):
 
 async def versions(context: Context, request: Request) -> Fields:
     """The versions in one page of snapshots, the newest first. The path need not exist. Adjacent
-    snapshots with the same version of a file form one row."""
+    snapshots with the same version of a file form one row. The answer has only its ``version`` if
+    that is the parameter ``known``."""
     place = BrowsedPath.of(request)
     skip = number(request, "skip")
     path = place.path
@@ -35,6 +37,10 @@ async def versions(context: Context, request: Request) -> Fields:
     async with connected(context, place) as fs:
         current, candidates = await _candidates(fs, path, roots, denied)
         candidates.sort(key=lambda candidate: -candidate.snapshot.created_ns)
+        taken = [(one.snapshot.path, one.snapshot.created_ns) for one in candidates]
+        version = version_of(current and _identity(current), taken, sorted(denied))
+        if parameters(request).get("known") == version:
+            return {"version": version}
         page = candidates[skip : skip + PAGE_SNAPSHOTS]
         found = dict[_Candidate, Stat]()
 
@@ -57,7 +63,7 @@ async def versions(context: Context, request: Request) -> Fields:
             rows.append(_row(candidate, path, found[candidate]) | {"is_current": bool(is_current)})
         previous = identity
     following = skip + PAGE_SNAPSHOTS if skip + PAGE_SNAPSHOTS < len(candidates) else None
-    return {"versions": rows, "next": following, "denied": len(denied)}
+    return {"versions": rows, "next": following, "denied": len(denied), "version": version}
 
 
 async def _candidates(

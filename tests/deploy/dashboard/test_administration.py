@@ -10,6 +10,7 @@ import tidefs
 from tidefs import admin
 from tidefs.tests.deploy.dashboard.browsing import PHONE, expect, fits_its_window, tab
 from tidefs.tests.deploy.dashboard.running import Dashboard
+from tidefs.tests.waiting import wait_until
 
 MARKUP = "<script>alert(1)<\N{FRACTION SLASH}script><img src=x onerror=alert(1)>"
 
@@ -140,6 +141,34 @@ def test_a_volume_is_created_changed_and_deleted(live, dashboard, visit, cluster
     expect(row(page, "café")).to_have_count(0)
 
 
+def test_each_volume_shows_its_snapshots_and_its_trash_retention(live, read_only, visit, cluster):
+    cluster.create_volume("history", detached=True)
+    page = visit(read_only, "volumes")
+
+    def cell(volume, title):
+        return row(page, volume).locator(f"[data-title='{title}']")
+
+    expect(cell("history", "Trash retention")).to_have_text("1 day")
+    expect(cell("history", "Snapshots")).to_have_text("0")
+    with tidefs.connect(live.directory, volume="history") as fs:
+        fs.mkdir(MARKUP)
+        fs.put(f"{MARKUP}/file", b"")
+        fs.create_snapshot("/", "monday")
+        fs.create_snapshot(MARKUP, MARKUP)
+    for seconds, text in ((0, "off"), (5400, "90 min")):
+        cluster.set_trash_retention("history", seconds)
+        expect(cell("history", "Trash retention")).to_have_text(text)
+    expect(cell("history", "Snapshots")).to_have_text("2")
+    expect(cell("root", "Snapshots")).to_have_text("0")
+
+    page.get_by_role("link", name="history").click()
+    expect(page.locator(".facts")).to_contain_text("Trash retention90 min")
+    names = page.get_by_role("table", name="snapshots").get_by_role("link")
+    expect(names).to_have_text([MARKUP, f"/{MARKUP}", "monday", "/"])
+    names.first.click()
+    expect(page.get_by_role("table", name="entries")).to_contain_text("file")
+
+
 def test_an_edit_withdraws_the_consent(live, dashboard, visit, cluster):
     cluster.create_volume("trashed")
     with tidefs.connect(live.directory) as fs:
@@ -190,6 +219,30 @@ def test_a_read_only_dashboard_offers_no_change(live, read_only, visit):
 
 
 # --- clients and locks
+
+
+def test_each_client_shows_its_own_traffic(live, read_only, visit):
+    page = visit(read_only, "clients")
+    points = [live.mount(name) for name in ("first", "second")]
+    rates = [
+        row(page, re.compile(rf"pid {live.client_pid(point)}(?!\d)")).locator(
+            "[data-title=Written]"
+        )
+        for point in points
+    ]
+
+    def are_shown(writers):
+        for point in writers:
+            with (point / f"{point.name}.data").open("wb") as file:
+                file.write(bytes(2**20))
+                os.fsync(file.fileno())
+        patterns = (r".* [KM]iB/s" if point in writers else "0 B/s" for point in points)
+        return all(map(re.fullmatch, patterns, (rate.inner_text() for rate in rates)))
+
+    for writers in (points, points[:1], points[1:]):
+        wait_until(lambda: are_shown(writers))  # noqa: B023 - called at once
+    for point in points:
+        live.umount(point)
 
 
 def test_the_eviction_of_a_holder_grants_its_lock_to_the_waiter(live, dashboard, visit):
@@ -266,6 +319,8 @@ def test_a_limited_machine_is_told_what_it_may_not_see(make_cluster, browser, tm
             page.goto(f"{limited.origin}/#/{name}")
             expect(page.locator(f"[data-feed={name}]")).to_contain_text("unlimited access")
         page.goto(f"{limited.origin}/#/volumes?name=own")
+        expect(page.locator(".facts")).to_contain_text("Trash retention1 day")
+        expect(page.locator("[data-feed='snapshots:own']")).to_contain_text("unlimited access")
         page.get_by_role("button", name="Edit", exact=True).click()
         expect(submit(page, "Save", size="1G")).to_contain_text("unlimited access")
         secured.call("access", "remove", secured.directory, "laptop")

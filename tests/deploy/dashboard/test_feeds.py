@@ -27,6 +27,7 @@ class Source:
 class Tab:
     def __init__(self, nursery, source):
         self.events, self.closed = [], trio.Event()
+        self.confirmations = 0
         nursery.start_soon(EventStream(source.feeds, {"count"}), {}, self.receive, self.send)
 
     async def receive(self):
@@ -35,6 +36,7 @@ class Tab:
 
     async def send(self, message):
         lines = message.get("body", b"").splitlines()
+        self.confirmations += lines.count(b": count")
         self.events += [json.loads(line[5:]) for line in lines if line.startswith(b"data:")]
 
 
@@ -58,6 +60,17 @@ async def test_tabs_share_one_producer_which_runs_only_for_them(nursery, autojum
     tab = Tab(nursery, source)
     await trio.sleep(1)
     assert [one["value"] for one in tab.events] == [before + 1]
+
+
+async def test_an_unchanged_value_is_confirmed_and_not_sent_again(nursery, autojump_clock):
+    async def query(feed):
+        return "same"
+
+    source = Source(nursery)
+    source.feeds.add("count", polled(query))
+    tab = Tab(nursery, source)
+    await trio.sleep(9)
+    assert ([one["value"] for one in tab.events], tab.confirmations) == (["same"], 4)
 
 
 async def test_a_late_or_failed_query_marks_the_value_as_out_of_date(nursery, autojump_clock):

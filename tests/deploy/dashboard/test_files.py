@@ -90,6 +90,35 @@ def test_a_deleted_file_is_restored(visit, dashboard, fs, root):
     assert (fs.read_bytes(ODD), fs.read_bytes("other.2")) == (b"first", b"second version")
 
 
+def test_the_trash_of_the_whole_tree_includes_the_volumes_below(visit, dashboard, live, fs, root):
+    fs.mkdir(ODD)
+    for name, path in (
+        ("outer", ODD + "/outer"),
+        ("inner", ODD + "/outer/inner"),
+        ("idle", "idle"),
+    ):
+        admin.create_volume(live.directory, name, path=f"{root}/{path}")
+    deleted = [f"{ODD}/outer/inner/first", "second", f"{ODD}/outer/{SCRIPT}"]
+    for path in deleted:
+        fs.put(path, b"data")
+        fs.remove(path)
+    shown = [f"{root}/{path.replace(ODD, ODD_SHOWN)}" for path in reversed(deleted)]
+    page = visit(dashboard, "trash")
+    names = page.locator("tbody .name").filter(has_text=root)
+    expect(names).to_have_text(shown)
+    assert downloaded(page, "first").path().read_bytes() == b"data"
+    button(page, "Restore first").click()
+    confirm(page)
+    assert fs.read_bytes(deleted[0]) == b"data"
+    expect(names).to_have_text(shown[:2])
+    fs.remove(deleted[0])
+    expect(names).to_have_text([shown[2], *shown[:2]])
+    page.goto(f"{dashboard.origin}/#/trash?volume=root")
+    expect(names).to_have_text([f"{root}/second"])
+    page.goto(f"{dashboard.origin}/#/trash?volume=outer")
+    expect(page.locator("tbody .name")).to_have_text([f"/{SCRIPT}"])
+
+
 def test_only_regular_files_are_downloaded_from_the_trash(visit, dashboard, fs, root):
     fs.put("empty", b"")
     fs.symlink("empty", "link")

@@ -65,6 +65,15 @@ def test_space_racks_and_load_are_shown(live, page):
     expect(page.locator(".plot canvas")).to_have_count(3)
 
 
+def test_the_space_of_a_nearly_empty_cluster_looks_nearly_empty(live, page):
+    with tidefs.connect(live.directory) as fs:
+        fs.put("little", bytes(MIB))
+    bar = page.locator(".shares")
+    expect(bar.locator(".series-1")).to_be_visible()
+    filled = sum(part.bounding_box()["width"] for part in bar.locator("span").all())
+    assert filled < bar.bounding_box()["width"] / 10
+
+
 def test_a_killed_leader_is_shown_with_its_successor_and_the_remedy(live, page):
     leader = live.leader()
     (name,) = (name for name, pid in live.pids().items() if pid == leader)

@@ -1,7 +1,7 @@
 // The entries of a directory. A small directory arrives whole, and can be filtered and sorted. A
 // large one arrives in pages, in the order of creation.
 
-import { h } from "../lib/dom.js";
+import { h, render } from "../lib/dom.js";
 import { count, number, time } from "../lib/format.js";
 import { pagedTable, table } from "../lib/table.js";
 import { badge, card, empty, name } from "../lib/widgets.js";
@@ -43,15 +43,23 @@ function columnsOf(place, isLive) {
   return columns.filter(Boolean);
 }
 
-export function directoryCard(place, directory, after) {
-  const { entries, next } = directory;
-  const options = { label: "entries", columns: columnsOf(place, directory.tree === "live"), key: (row) => row.name };
-  if (!after && !next) {
-    if (!entries.length) return card(null, empty("This directory is empty."));
-    const whole = pagedTable(options);
-    whole.update(entries.sort((a, b) => isDirectory(b) - isDirectory(a) || collator.compare(a.name, b.name)));
-    return card(null, h("div", { class: "entries" }, whole.element));
+/** Returns {element, update(directory)}. The filter, the order and the page survive an update. */
+export function directoryCard(place, isLive, after) {
+  const options = { label: "entries", columns: columnsOf(place, isLive), key: (row) => row.name };
+  const whole = pagedTable({ ...options, nothing: "This directory is empty." });
+  const [part, content] = [h("div", { class: "stack" }), h("div", { class: "entries" })];
+  function update(directory) {
+    const { entries, next } = directory;
+    const shown = after || next ? part : whole.element;
+    if (shown === part) render(part, pageOf(place, directory, after, options));
+    else whole.update(entries.sort((a, b) => isDirectory(b) - isDirectory(a) || collator.compare(a.name, b.name)));
+    if (!shown.parentNode) content.replaceChildren(shown);
   }
+  return { element: card(null, content), update };
+}
+
+function pageOf(place, directory, after, options) {
+  const { entries, next } = directory;
   const [here, following] = [after, next].map((cursor) => fileLink(place, place.path, { after: cursor }));
   if (next) previous.set(following, here);
   const pager = () =>
@@ -62,5 +70,5 @@ export function directoryCard(place, directory, after) {
       ["Next", next && following],
     );
   const rows = entries.length ? table({ ...options, rows: entries }) : empty("No entry follows.");
-  return card(null, h("div", { class: "stack entries" }, pager(), rows, pager()));
+  return [pager(), rows, pager()];
 }

@@ -1,22 +1,14 @@
 // The page Files: #/files?volume=NAME&path=PATH&after=POSITION.
 
 import { get } from "../lib/api.js";
-import { h } from "../lib/dom.js";
+import { h, render } from "../lib/dom.js";
 import { count, number, printable, size, time } from "../lib/format.js";
+import { polledBox } from "../lib/polling.js";
 import { link } from "../lib/urls.js";
-import { card, elsewhere, empty, errorBox, facts, heading, name, notice } from "../lib/widgets.js";
+import { card, elsewhere, empty, facts, heading, name, notice } from "../lib/widgets.js";
 import { directoryCard } from "./directory.js";
 import { clientsCard, replicasCard } from "./file.js";
-import {
-  breadcrumbs,
-  downloadButton,
-  fileLink,
-  linkButton,
-  locationBar,
-  nameOf,
-  placeOf,
-  retryAfterOutage,
-} from "./parts.js";
+import { breadcrumbs, downloadButton, fileLink, linkButton, locationBar, nameOf, placeOf } from "./parts.js";
 import { restoreList, snapshotButton } from "./restores.js";
 import { versionsCard } from "./versions.js";
 
@@ -75,41 +67,51 @@ function actionsFor(place, entry) {
   ];
 }
 
-function contentOf(place, entry, after, signal) {
-  if (entry.kind === "elsewhere") return [elsewhere(entry.volume)];
-  const [exists, isLive] = [entry.kind !== "missing", entry.tree === "live"];
-  const parts = [
+function detailsOf(place, entry, after) {
+  if (entry.kind === "elsewhere") return elsewhere(entry.volume);
+  return [
     treeNotice(place, entry),
-    exists && summaryCard(entry),
-    entry.entries && directoryCard(place, entry, after),
+    entry.kind !== "missing" && summaryCard(entry),
     entry.kind === "file" &&
-      h("div", { class: "grid" }, replicasCard(place, entry, after), isLive && clientsCard(entry)),
-    (isLive || !exists) && versionsCard(place, exists, signal),
+      h("div", { class: "grid" }, replicasCard(place, entry, after), entry.tree === "live" && clientsCard(entry)),
   ];
-  return parts.filter(Boolean);
 }
 
-export async function show(root, parameters, signal) {
+/** A place for a card with a state of its own. `update(entry)` shows the card, which `make(entry)`
+ *  creates at first; `update(false)` hides it. */
+function slot(make) {
+  const element = h("div");
+  let made = null;
+  function update(entry) {
+    element.hidden = !entry;
+    if (!entry) return;
+    if (!made) element.append((made = make(entry)).element);
+    return made.update(entry);
+  }
+  return { element, update };
+}
+
+export function show(root, parameters, signal) {
   const [place, after] = [placeOf(parameters), parameters.after || null];
-  const [actions, content] = [h("div", { class: "actions" }), h("div", { class: "files" }, empty("Loading…"))];
+  const [actions, details] = [h("div", { class: "actions" }), h("div", { class: "files" }, empty("Loading…"))];
+  const directory = slot((entry) => directoryCard(place, entry.tree === "live", after));
+  const versions = slot(() => versionsCard(place, signal));
   if (place.path !== "/") document.title = `${printable(nameOf(place.path))} · ${document.title}`;
 
   async function load() {
-    try {
-      const entry = await get("/api/files/entry", { ...place, after }, signal);
-      actions.replaceChildren(...actionsFor(place, entry).filter(Boolean));
-      content.replaceChildren(...contentOf(place, entry, after, signal));
-    } catch (error) {
-      content.replaceChildren(errorBox(error));
-      retryAfterOutage(error, load, signal);
-    }
+    const entry = await get("/api/files/entry", { ...place, after }, signal);
+    render(actions, actionsFor(place, entry));
+    render(details, detailsOf(place, entry, after));
+    directory.update(entry.entries && entry);
+    await versions.update((entry.tree === "live" || entry.kind === "missing") && entry);
   }
 
+  const content = h("div", { class: "files" }, details, directory.element, versions.element);
+  const { element, refresh } = polledBox(content, signal, load);
   root.append(
     heading("Files", locationBar("files", place, signal)),
-    restoreList(load, signal),
+    restoreList(refresh, signal),
     h("div", { class: "heading" }, breadcrumbs("files", place), actions),
-    content,
+    element,
   );
-  await load();
 }

@@ -6,23 +6,17 @@ import { toast } from "../lib/dialogs.js";
 import { h, render } from "../lib/dom.js";
 import { count, printable, size } from "../lib/format.js";
 import { icon } from "../lib/icons.js";
+import { poll } from "../lib/polling.js";
 import { link } from "../lib/urls.js";
 import { button, name } from "../lib/widgets.js";
 
 const ICONS = { directory: "directory", "symbolic link": "link" };
-const OUTAGE_STATUSES = [503, 504];
-const RETRY_MS = 2000;
 
 export const namesOf = (path) => path.split("/").filter((part) => part && part !== ".");
 export const pathOf = (...parts) => `/${parts.flatMap(namesOf).join("/")}`;
 export const parentOf = (path) => pathOf(...namesOf(path).slice(0, -1));
 export const nameOf = (path) => namesOf(path).at(-1) ?? "/";
 export const placeOf = ({ volume, path }) => ({ volume: volume || null, path: pathOf(path ?? "") });
-
-/** Calls `load` again if `error` reports an outage of the cluster, unless the user leaves the page. */
-export function retryAfterOutage(error, load, signal) {
-  if (OUTAGE_STATUSES.includes(error.status)) setTimeout(() => signal.aborted || load(), RETRY_MS);
-}
 
 /** The href of another path in the same volume. */
 export const fileLink = ({ volume }, path, more) => link("files", { volume, path, ...more });
@@ -73,17 +67,14 @@ export function locationBar(page, place, signal) {
     autocapitalize: "off",
     spellcheck: "false",
   });
-  const option = (value, text) => h("option", { value, selected: value === (volume ?? "") }, text);
+  const option = (value, text) => h("option", { key: value, value, selected: value === (volume ?? "") }, text);
   const titleOf = (one) => (one.path || !one.path_known ? one.name : `${one.name} (detached)`);
   const offer = (volumes) =>
     render(select, option("", "Whole tree"), volumes.map((one) => option(one.name, one.text)));
   offer(volume ? [{ name: volume, text: printable(volume) }] : []);
-  const load = () =>
-    get("/api/files/volumes", {}, signal).then(
-      (all) => offer(all.map((one) => ({ name: one.name, text: titleOf(one) }))),
-      (error) => retryAfterOutage(error, load, signal), // the page shows the same error for its own request
-    );
-  load();
+  const load = async () =>
+    offer((await get("/api/files/volumes", {}, signal)).map((one) => ({ name: one.name, text: titleOf(one) })));
+  poll(load, signal); // the page shows an error for its own request
 
   // The arrow keys also change a selection, so only Go leaves the page.
   select.addEventListener("change", () => (input.value = "/"));

@@ -3,22 +3,15 @@
 import { get } from "../lib/api.js";
 import { h, render } from "../lib/dom.js";
 import { count, number, size, time } from "../lib/format.js";
+import { polledBox } from "../lib/polling.js";
 import { table } from "../lib/table.js";
 import { link } from "../lib/urls.js";
-import { badge, card, empty, errorBox, heading, notice, sentence } from "../lib/widgets.js";
-import {
-  breadcrumbs,
-  downloadButton,
-  entryLink,
-  fileLink,
-  locationBar,
-  pageLinks,
-  placeOf,
-  retryAfterOutage,
-} from "./parts.js";
+import { badge, button, card, empty, heading, name, notice, sentence } from "../lib/widgets.js";
+import { breadcrumbs, downloadButton, entryLink, fileLink, locationBar, pageLinks, placeOf } from "./parts.js";
 import { readOnlyHint, restoreList, trashButton } from "./restores.js";
 
-const SCOPE = "each volume has its own trash. `tidefs volume set SOURCE VOLUME --trash 7d` sets the retention.";
+const SCOPE = "each volume has its own trash, and the whole tree omits detached volumes. Volumes shows the retention.";
+const CHANGED = "the trash has changed, and is too large to search automatically.";
 const LIMITED = "a machine that was enrolled with `--path` cannot read the trash: ask an administrator.";
 
 function columnsOf(place) {
@@ -40,17 +33,22 @@ function columnsOf(place) {
   ];
 }
 
-function contentOf(place, { entries, older, denied, unindexed }, skip) {
+function contentOf(place, { entries, older, denied, unindexed, hidden }, skip) {
   const [rows, end] = [entries.toReversed(), skip + entries.length];
   const pager = pageLinks(
     `${number(skip + 1)}–${number(end)} of ${number(end + older)}, the newest first`,
     ["Newest", skip > 0 && link("trash", place)],
     ["Older", older > 0 && link("trash", { ...place, skip: end })],
   );
-  const hidden = `the user who started the dashboard may not list ${count(denied.length, "directory", "directories")}.`;
+  const refused = `the user who started the dashboard may not list ${count(denied.length, "directory", "directories")}.`;
   const released = (path) => h("p", {}, entryLink(fileLink(place, path), "directory", path));
   return [
-    denied.length > 0 && notice("warn", hidden),
+    denied.length > 0 && notice("warn", refused),
+    hidden.length > 0 &&
+      notice("info", [
+        h("p", {}, "This machine may not know the paths of these volumes, so their trash is listed apart:"),
+        hidden.map((volume) => h("p", {}, h("a", { href: link("trash", { volume }) }, name(volume)))),
+      ]),
     unindexed.length > 0 &&
       notice("info", [
         h("p", {}, "Release 0.2 has deleted further files; restore them on a mount:"),
@@ -71,24 +69,23 @@ function contentOf(place, { entries, older, denied, unindexed }, skip) {
   ];
 }
 
-export async function show(root, parameters, signal) {
+export function show(root, parameters, signal) {
   const [place, skip] = [placeOf(parameters), parameters.skip || null];
   const content = h("div", { class: "files" }, empty("Loading…"));
+  let shown = null;
 
-  async function load() {
-    try {
-      render(content, contentOf(place, await get("/api/files/trash", { ...place, skip }, signal), Number(skip)));
-    } catch (error) {
-      render(content, errorBox(error));
-      retryAfterOutage(error, load, signal);
-    }
+  async function load(isRequested) {
+    const check = shown?.is_large && !isRequested ? 1 : null;
+    const found = await get("/api/files/trash", { ...place, skip, known: shown?.version, check }, signal);
+    if (found.entries) render(content, contentOf(place, (shown = found), Number(skip)));
+    return found.version !== shown.version && { reason: CHANGED, action: () => button("Update", refresh, "small") };
   }
 
+  const { element, refresh } = polledBox(content, signal, load);
   root.append(
     heading("Trash", locationBar("trash", place, signal)),
-    restoreList(load, signal),
+    restoreList(refresh, signal),
     breadcrumbs("trash", place),
-    content,
+    element,
   );
-  await load();
 }

@@ -30,43 +30,53 @@ function columnsOf(place, exists) {
   ];
 }
 
-/** A card that loads by itself. `exists`: the path exists in the live tree. */
-export function versionsCard(place, exists, signal) {
+/** Returns {element, update(entry)}. An update reads the versions only if they have changed. */
+export function versionsCard(place, signal) {
   const content = h("div", { class: "stack" }, empty("Loading…"));
-  let [rows, next, denied, isExpanded] = [[], 0, 0, false];
+  let [pages, exists, isExpanded, queue] = [[], false, false, Promise.resolve()];
+  const read = (more) => get("/api/files/versions", { ...place, ...more }, signal);
 
-  async function load() {
-    try {
-      const page = await get("/api/files/versions", { ...place, skip: next }, signal);
-      [rows, next, denied] = [[...rows, ...page.versions], page.next, denied + page.denied];
-      draw();
-    } catch (error) {
-      render(content, errorBox(error));
-    }
+  /** Reads `more` pages than the card has. */
+  async function load(more) {
+    const wanted = pages.length + more;
+    const first = await read({ known: pages[0]?.version });
+    const found = first.versions ? [first] : [...pages];
+    while (found.length < wanted && found.at(-1).next !== null) found.push(await read({ skip: found.at(-1).next }));
+    pages = found;
+    draw();
   }
 
-  let loading = null;
-  function showMore() {
-    const hasHidden = !isExpanded && rows.length > ROWS_AT_FIRST;
+  const enqueue = (more) => (queue = queue.catch(() => {}).then(() => load(more)));
+
+  function update(entry) {
+    exists = entry.kind !== "missing";
+    return enqueue(0).catch((error) => {
+      if (pages.length) throw error; // the page says that it is out of date
+      render(content, errorBox(error));
+    });
+  }
+
+  function showMore(hasHidden) {
     isExpanded = true;
-    if (hasHidden) draw();
-    else loading ??= load().finally(() => (loading = null));
+    return hasHidden ? draw() : enqueue(1);
   }
 
   function draw() {
+    const [rows, { next }] = [pages.flatMap((page) => page.versions), pages.at(-1)];
     const shown = isExpanded ? rows : rows.slice(0, ROWS_AT_FIRST);
+    const hasHidden = shown.length < rows.length;
     const nothing = next === null ? "No snapshot contains this path." : "No recent snapshot contains this path.";
     render(
       content,
       shown.length
         ? table({ label: "versions", columns: columnsOf(place, exists), rows: shown, key: (row) => row.path })
         : empty(nothing),
-      (shown.length < rows.length || next !== null) && h("p", {}, button("Show older versions", showMore, "small")),
-      denied > 0 && h("small", {}, "The user who started the dashboard may not read all snapshots above this path."),
+      (hasHidden || next !== null) && h("p", {}, button("Show older versions", () => showMore(hasHidden), "small")),
+      pages.some((page) => page.denied) &&
+        h("small", {}, "The user who started the dashboard may not read all snapshots above this path."),
       shown.length > 0 && readOnlyHint(),
     );
   }
 
-  load();
-  return card("Versions in snapshots", content);
+  return { element: card("Versions in snapshots", content), update };
 }

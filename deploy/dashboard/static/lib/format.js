@@ -6,6 +6,9 @@ const WHOLE = new Intl.NumberFormat("en-US", { maximumFractionDigits: 0 });
 /** "1,234" */
 export const number = (value) => WHOLE.format(value);
 
+/** "0.25", "1,234" */
+export const decimal = (value) => (value < 100 ? String(Number(value.toPrecision(2))) : number(value));
+
 /** "1 file", "3 files" */
 export const count = (value, one, many = `${one}s`) => `${number(value)} ${Number(value) === 1 ? one : many}`;
 
@@ -30,6 +33,13 @@ export function duration(ms) {
   if (seconds < 120) return `${seconds} s`;
   if (seconds < 2 * 3600) return `${Math.floor(seconds / 60)} min`;
   return seconds < 48 * 3600 ? `${Math.floor(seconds / 3600)} h` : count(Math.floor(seconds / 86400), "day");
+}
+
+/** "90 min", "7 days": seconds in the largest unit that needs no rounding. */
+export function exactDuration(seconds) {
+  if (seconds % 86400 === 0) return count(seconds / 86400, "day");
+  if (seconds % 3600 === 0) return `${seconds / 3600} h`;
+  return seconds % 60 === 0 ? `${seconds / 60} min` : `${seconds} s`;
 }
 
 /** "2026-03-01 14:05:09" in the browser's time zone, from nanoseconds since 1970. */

@@ -6,17 +6,21 @@
 
 import { request } from "./api.js";
 import { h, render } from "./dom.js";
+import { freshnessBox } from "./freshness.js";
 import { withQuery } from "./urls.js";
-import { notice } from "./widgets.js";
+import { notice, sentence } from "./widgets.js";
 
 const STREAMS_MAX = 3;
 const SILENCE_MAX_MS = 7000;
 const RETRY_MS = 1500; // shorter than LINGER_S in feeds.py
 const LOST = "the connection to the dashboard's server is lost: check that `tidefs dashboard` still runs";
+const DISCONNECTED = "this page is disconnected";
 const PAUSED = "updates were paused while this tab was hidden";
 
 const listeners = new Set();
 const latest = new Map();
+/** When the server has last sent or confirmed the value of each feed. */
+const readAt = new Map();
 let attempt = null;
 
 /** Calls `onEvent({value})` for each value of a feed, until `signal` aborts. `onEvent({error})` means
@@ -34,27 +38,37 @@ export function listen(feed, onEvent, signal) {
   else run();
 }
 
-/** Wraps `content`, and calls `update(value)` for each value of a feed. While the value is out of
- *  date, the content is dimmed below the reason; without any value, the reason replaces it. */
+/** Wraps `content` in a freshnessBox, and calls `update(value)` for each value of a feed. */
 export function liveBox(feed, signal, content, update) {
-  const [reason, box, pace] = [h("div", { role: "status" }), h("div", { class: "stack" }, content), h("small")];
+  const box = freshnessBox(content, signal, (reason) => h("div", { role: "status" }, notice("warn", reason)));
   let hasValue = false;
   const onEvent = ({ value, error, lost, paused, pause_s }) => {
-    const message = hasValue && (lost ? "the values below are out of date" : `out of date: ${error}`);
-    render(reason, error && !paused && notice("warn", message || error));
-    render(pace, pause_s > 5 && `This list takes long to read, so it is updated every ${pause_s} s.`);
-    box.classList.toggle("stale", Boolean(error));
-    box.hidden = Boolean(error) && !hasValue;
-    if (error) return;
+    if (paused) return box.paused();
+    if (error) return box.failed(hasValue ? readAt.get(feed) : null, lost && hasValue ? DISCONNECTED : error);
     hasValue = true;
+    box.current(pause_s);
     update(value);
   };
   listen(feed, onEvent, signal);
-  return h("div", { class: "stack", "data-feed": feed }, reason, box, pace);
+  box.element.dataset.feed = feed;
+  return box.element;
+}
+
+/** For the columns that a second feed adds to a list: calls `update(value)`, with null while the value
+ *  is not known. Returns an element that then says why `subject` is missing. */
+export function liveColumns(feed, signal, subject, update) {
+  const note = h("small", { "data-feed": feed });
+  const onEvent = ({ value = null, error, lost, paused }) => {
+    render(note, error && !lost && !paused && sentence(`${subject}: ${error}`));
+    if (!lost && !paused) update(value);
+  };
+  listen(feed, onEvent, signal);
+  return note;
 }
 
 function deliver(feed, event) {
   latest.set(feed, event);
+  if (!event.error) readAt.set(feed, Date.now());
   for (const listener of [...listeners]) {
     try {
       if (listener.feed === feed) listener.onEvent(event);
@@ -119,6 +133,8 @@ async function read(parameters, outer) {
     for (const event of events) {
       const [, feed, data] = event.match(/^event: (.*)\ndata: (.*)$/) ?? [];
       if (feed) deliver(feed, JSON.parse(data));
+      const [, repeated] = event.match(/^: (.*)$/) ?? [];
+      if (latest.has(repeated) && !latest.get(repeated).error) readAt.set(repeated, Date.now());
     }
   }
 }

@@ -31,7 +31,7 @@ export function table({ label, columns, rows, key, header = (column) => [{}, col
 }
 
 /** A table with a filter, sorting and pages, for any number of rows. Add `element` to the page
- *  once, and call `update(rows)`. `nothing` is the text for no rows. */
+ *  once, and call `update(rows)`, or `draw()` if only cells have changed. `nothing` is the text for no rows. */
 export function pagedTable({ label, columns, key, nothing, filter = "" }) {
   let [rows, page, order] = [null, 0, null];
   const oninput = () => turnTo(0);
@@ -104,6 +104,7 @@ export function pagedTable({ label, columns, key, nothing, filter = "" }) {
 
   return {
     element: h("div", {}, h("div", { class: "toolbar" }, search, pager), content),
+    draw,
     update(newRows) {
       rows = newRows;
       draw();

@@ -1,10 +1,10 @@
-// The Clients page: the sessions of mounts and programs.
+// The Clients page: the sessions of mounts and programs, with their traffic.
 
 import { post, session } from "../lib/api.js";
 import { ask, toast } from "../lib/dialogs.js";
 import { h } from "../lib/dom.js";
-import { duration, number, size } from "../lib/format.js";
-import { liveBox } from "../lib/live.js";
+import { decimal, duration, number, size } from "../lib/format.js";
+import { liveBox, liveColumns } from "../lib/live.js";
 import { pagedTable } from "../lib/table.js";
 import { badge, button, card, facts, heading, name } from "../lib/widgets.js";
 
@@ -37,7 +37,22 @@ function evict(one) {
   ask({ title: `Evict session ${one.session}?`, content, confirm: "Evict", danger: true, action });
 }
 
+/** The columns with the figures of `tidefs top`. `traffic()` has the rates of the active sessions, or null. */
+function trafficColumns(traffic) {
+  const column = (title, keys, format) => {
+    const value = (one) => keys.reduce((sum, key) => sum + (traffic()?.get(one.session)?.[key] ?? 0), 0);
+    const rate = (one) => h("span", { class: !value(one) && "faint" }, `${format(value(one))}/s`);
+    return { title, numeric: true, cell: (one) => (traffic() ? rate(one) : "–"), value };
+  };
+  return [
+    column("Read", ["read_bytes_per_s"], size),
+    column("Written", ["written_bytes_per_s"], size),
+    column("Operations", ["metadata_ops_per_s", "data_ops_per_s"], decimal),
+  ];
+}
+
 export function show(root, parameters, signal) {
+  let traffic = null;
   const numeric = (title, key, format = number) => ({
     title,
     numeric: true,
@@ -48,21 +63,29 @@ export function show(root, parameters, signal) {
     one.access && [badge("plain", name(one.access)), " "],
     name(one.address.replace(/^tcp:/, "").replace(/^unix:.*/s, "Unix socket")),
   ];
+  const clientOf = (one) => [processOf(one), h("div", {}, h("small", {}, addressOf(one)))];
+  const stateOf = (one) => [
+    badge(TONES[one.state], one.state),
+    one.silent && h("div", {}, h("small", {}, `holds ${size(one.held_bytes)}`)),
+  ];
   const columns = [
-    { title: "Client", cell: processOf, value: (one) => `${one.host} ${one.pid}` },
+    { title: "Client", cell: clientOf, value: (one) => `${one.host} ${one.pid} ${one.access} ${one.address}` },
     { title: "Session", cell: (one) => one.session, value: (one) => String(one.session) },
-    { title: "State", cell: (one) => badge(TONES[one.state], one.state), value: (one) => one.state },
-    { title: "Address", cell: addressOf, value: (one) => `${one.access} ${one.address}` },
+    { title: "State", cell: stateOf, value: (one) => one.state },
+    ...trafficColumns(() => traffic),
     { title: "Release", cell: (one) => one.release || "–", value: (one) => one.release },
     numeric("Age", "age_ms", duration),
     numeric("Idle", "idle_ms", duration),
     { ...numeric("Leases", "leases"), cell: (one) => (one.caches ? number(one.leases) : "–") },
     numeric("Locks", "locks"),
     numeric("Open files", "open_files"),
-    { ...numeric("Held", "held_bytes"), cell: (one) => (one.silent ? size(one.held_bytes) : "–") },
     ...evictionColumns(),
   ];
   const nothing = "No mount or program has a session.";
   const list = pagedTable({ label: "clients", columns, key: (one) => one.session, nothing, filter: parameters.filter });
-  root.append(heading("Clients"), liveBox("clients", signal, card(null, list.element), list.update));
+  const note = liveColumns("activity", signal, "the traffic is not known", (activity) => {
+    traffic = activity && new Map(activity.clients.map((rates) => [rates.session, rates]));
+    list.draw();
+  });
+  root.append(heading("Clients"), liveBox("clients", signal, [card(null, list.element), note], list.update));
 }

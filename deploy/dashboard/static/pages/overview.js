@@ -2,7 +2,7 @@
 
 import { chart } from "../lib/chart.js";
 import { h, render } from "../lib/dom.js";
-import { count, duration, number, size } from "../lib/format.js";
+import { count, decimal, duration, number, size } from "../lib/format.js";
 import { healthOf } from "../lib/health.js";
 import { icon } from "../lib/icons.js";
 import { listen, liveBox } from "../lib/live.js";
@@ -13,7 +13,6 @@ import { chunkservers, memberClusters, metaservers } from "./servers.js";
 const TONES = { error: "bad", warning: "warn", notice: "info" };
 const UNKNOWN = "Unknown until a leader answers.";
 
-const decimal = (value) => (value < 100 ? String(Number(value.toPrecision(2))) : number(value));
 const CHARTS = [
   {
     title: "Throughput",
@@ -117,13 +116,15 @@ function space(status) {
     Trash: status.trash_bytes,
   });
   const stored = parts.reduce((sum, [, bytes]) => sum + Number(bytes), 0);
+  // Other programs may use the same disks, so the bar is not relative to their size.
+  const capacity = stored + status.free_bytes / Math.max(1, status.replicas);
   const segment = ([, bytes], index) =>
-    bytes > 0 && h("span", { class: `series-${index + 1}`, style: { flexGrow: (100 * bytes) / stored } });
+    bytes > 0 && h("span", { class: `series-${index + 1}`, style: { width: `${(100 * bytes) / capacity}%` } });
   const term = (text, index) => [h("i", { class: `swatch series-${index + 1}` }), text];
   const free = `${size(status.free_bytes)} of ${size(status.total_bytes)} raw space free`;
   return card(
     "Space",
-    h("p", { class: "figure" }, size(stored), h("small", {}, free)),
+    h("p", { class: "figure" }, `${size(stored)} used`, h("small", {}, free)),
     h("div", { class: "shares", "aria-hidden": "true" }, parts.map(segment)),
     facts(parts.map(([text, bytes], index) => [term(text, index), size(bytes)])),
   );
