@@ -19,6 +19,7 @@ from ..admin.leader.target import Target
 from ..admin.reports.activity import POLL_MAX_S, ActivityWatch
 from ..admin.reports.cluster_report import observe_status
 from ..admin.reports.group_status import group_report
+from ..admin.reports.headline import headline
 from ..admin.reports.member_health import Survey, survey
 from ..admin.results import Status
 from ..admin.servers.chunkserver_commands import state_of
@@ -82,7 +83,7 @@ class Overview:
         """Why the leader does not list its chunkservers, and when to ask again."""
 
     async def produce_status(self, feed: Feed) -> None:
-        """Publish the status, with the members of the group and the failure domains."""
+        """Publish the status, with its first line, the members and the failure domains."""
         async with background() as nursery:
             await self._publish_status(feed, MemberClusters(nursery))
 
@@ -102,7 +103,7 @@ class Overview:
                 missing = status.under_replicated_chunks
                 peak = max(peak, missing) if missing else 0
             details = {"members": group.members, "term": group.term, "under_replicated_peak": peak}
-            feed.publish(vars(status) | details | domains)
+            feed.publish(vars(status) | details | domains | {"headline": headline(status)})
             await trio.sleep(STATUS_PAUSE_S)
 
     async def _query_status(

@@ -92,7 +92,7 @@ def test_the_end_of_the_server_is_shown_and_its_successor_needs_its_own_url(live
         page = visit(first)
         expect(page.locator("#health")).to_have_text("Healthy")
     expect(page.locator("#health")).to_have_text("Disconnected")
-    expect(page.locator("main")).not_to_contain_text("Healthy")
+    expect(page.locator("main")).not_to_contain_text(re.compile("Healthy|: healthy"))
     with Dashboard(live.directory, "--port", first.port) as second:
         expect(page.locator("#banner")).to_contain_text("open the URL")
         page.context.new_page().goto(second.url)

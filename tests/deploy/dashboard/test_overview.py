@@ -8,7 +8,7 @@ import pytest
 import tidefs
 from tidefs.tests.deploy.dashboard.browsing import PHONE, expect, fits_its_window
 from tidefs.tests.deploy.racks import Racks
-from tidefs.tests.live_cluster import LiveCluster, Stage
+from tidefs.tests.live_cluster import LiveCluster, Stage, kill_and_wait
 from tidefs.tests.waiting import wait_until
 
 MIB = 2**20
@@ -65,6 +65,46 @@ def test_space_racks_and_load_are_shown(live, page):
     expect(page.locator(".plot canvas")).to_have_count(3)
 
 
+@pytest.mark.parametrize("size", [(1280, 600), (360, 640)], ids=["laptop", "phone"])
+def test_the_first_line_of_the_status_and_the_leader_need_no_scrolling(
+    live, read_only, visit, size
+):
+    page = visit(read_only, viewport=dict(zip(("width", "height"), size, strict=True)))
+
+    def are_shown():
+        line = live.call("status", live.directory, check=False).stdout.splitlines()[0]
+        (leader,) = (name for name, pid in live.pids().items() if pid == live.leader())
+        shown = [
+            page.locator(part).inner_text() for part in ("#headline", "#leader .name >> nth=0")
+        ]
+        return shown == [line, leader]
+
+    for verdict in (": healthy", ": not healthy"):
+        expect(page.locator("#headline")).to_contain_text(verdict)
+        wait_until(are_shown)
+        for part in ("#headline", "#leader"):
+            expect(page.locator(part)).to_be_in_viewport(ratio=1)
+        assert fits_its_window(page)
+        if verdict == ": healthy":
+            kill_and_wait(live.leader())
+    live.up()
+
+
+def test_two_killed_servers_are_two_problems(live, page):
+    follower = next(name for name, pid in live.pids("metaserver").items() if pid != live.leader())
+    with tidefs.connect(live.directory) as fs:
+        fs.put("on each chunkserver", bytes(MIB))
+    kill_and_wait(live.pids()[follower], live.pids()["chunk-1"])
+    expect(page.locator("#replication")).to_contain_text("to re-replicate")
+    expect(member(page, follower)).to_contain_text("down")
+    try:
+        expect(page.locator("#health")).to_have_text(re.compile("1 problem|2 problems"))
+        for name in (follower, "chunk-1"):
+            expect(page.locator("#checks .notice").filter(has_text=name)).to_have_count(1)
+    finally:
+        live.up()
+
+
 def test_the_space_of_a_nearly_empty_cluster_looks_nearly_empty(live, page):
     with tidefs.connect(live.directory) as fs:
         fs.put("little", bytes(MIB))
@@ -106,7 +146,7 @@ def test_a_silent_or_stopped_cluster_never_looks_healthy(live, page, read_only, 
         expect(page.locator("#health")).to_have_text(re.compile("No answer|Unreachable"))
         expect(page.locator("[data-feed=activity] > .stale")).to_be_attached()
         expect(volumes.locator("main")).to_contain_text("Out of date")
-        expect(page.locator("main")).not_to_contain_text("Healthy")
+        expect(page.locator("main")).not_to_contain_text(re.compile("Healthy|: healthy"))
     finally:
         for pid in pids:
             os.kill(pid, signal.SIGCONT)

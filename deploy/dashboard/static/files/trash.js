@@ -10,7 +10,8 @@ import { badge, button, card, empty, heading, name, notice, sentence } from "../
 import { breadcrumbs, downloadButton, entryLink, fileLink, locationBar, pageLinks, placeOf } from "./parts.js";
 import { readOnlyHint, restoreList, trashButton } from "./restores.js";
 
-const SCOPE = "each volume has its own trash, and the whole tree omits detached volumes. Volumes shows the retention.";
+const SCOPE =
+  "each volume has its own trash, and the whole tree omits detached volumes. The page Volumes shows the retention.";
 const CHANGED = "the trash has changed, and is too large to search automatically.";
 const LIMITED = "a machine that was enrolled with `--path` cannot read the trash: ask an administrator.";
 

@@ -7,8 +7,8 @@ import { healthOf } from "../lib/health.js";
 import { icon } from "../lib/icons.js";
 import { listen, liveBox } from "../lib/live.js";
 import { link } from "../lib/urls.js";
-import { badge, card, empty, facts, heading, meter, notice, sentence } from "../lib/widgets.js";
-import { chunkservers, memberClusters, metaservers } from "./servers.js";
+import { badge, card, empty, facts, heading, meter, name, notice, sentence } from "../lib/widgets.js";
+import { chunkservers, memberClusters, metaservers, titleOf } from "./servers.js";
 
 const TONES = { error: "bad", warning: "warn", notice: "info" };
 const UNKNOWN = "Unknown until a leader answers.";
@@ -45,7 +45,8 @@ export function show(root, parameters, signal) {
     if (!status) return;
     render(
       summary,
-      h("div", { class: "grid thirds" }, health(status, event), space(status), replication(status)),
+      headline(status, event),
+      h("div", { class: "grid thirds" }, leader(status), space(status), replication(status)),
       checks(status),
       memberClusters(status),
     );
@@ -74,16 +75,18 @@ export function show(root, parameters, signal) {
   listen("status", showSummary, signal);
 }
 
-function health(status, event) {
+/** The first line of `tidefs status`. An old verdict would mislead even in grey. */
+function headline(status, event) {
   const { tone, text } = healthOf(event);
-  const remark = tone === "good" ? "all health checks pass" : !event.error && "see the health checks below";
-  const verdict = h(
-    "p",
-    { class: `figure ${tone}` },
-    icon(tone === "plain" ? "info" : tone),
-    text,
-    h("small", {}, remark),
-  );
+  const line = h("p", { id: "headline" }, event.error ? text : name(status.headline));
+  return h("section", { class: `card headline ${tone}` }, icon(tone === "plain" ? "info" : tone), line);
+}
+
+function leader(status) {
+  const found = status.members.find((member) => member.role === "leader");
+  const figure = found
+    ? h("p", { class: "figure", id: "leader" }, titleOf(found), found.host && h("small", {}, "on ", name(found.host)))
+    : h("p", { class: "figure bad", id: "leader" }, "None");
   const up = (servers) =>
     `${servers.filter((one) => !["down", "unreachable"].includes(one.state ?? one.role)).length} of ${servers.length} up`;
   const pairs = [
@@ -91,7 +94,7 @@ function health(status, event) {
     ["Chunkservers", status.reachable ? up(status.chunkservers) : "–"],
     ["Clients", status.reachable ? h("a", { href: link("clients") }, number(status.sessions)) : "–"],
   ];
-  return card("Health", verdict, facts(pairs));
+  return card("Leader", figure, facts(pairs));
 }
 
 function checks(status) {

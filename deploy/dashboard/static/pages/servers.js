@@ -13,7 +13,7 @@ const collator = new Intl.Collator("en", { numeric: true });
 const stateBadge = (state, isInMaintenance) =>
   isInMaintenance ? badge("warn", `${state}, in maintenance`) : badge(TONES[state] ?? "warn", state);
 
-const titleOf = (server) => name(server.name || (server.id === "?" ? server.addresses[0] : server.id));
+export const titleOf = (server) => name(server.name || (server.id === "?" ? server.addresses[0] : server.id));
 
 function scrubText({ age_ms: ageMs, percent, is_overdue: isOverdue }) {
   const text = ageMs === null ? `first scrub at ${percent} %` : `scrubbed ${duration(ageMs)} ago`;
