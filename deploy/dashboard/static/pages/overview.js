@@ -120,11 +120,11 @@ function space(status) {
   });
   const stored = parts.reduce((sum, [, bytes]) => sum + Number(bytes), 0);
   // Other programs may use the same disks, so the bar is not relative to their size.
-  const capacity = stored + status.free_bytes / Math.max(1, status.replicas);
+  const capacity = stored + Number(status.writable_bytes);
   const segment = ([, bytes], index) =>
     bytes > 0 && h("span", { class: `series-${index + 1}`, style: { width: `${(100 * bytes) / capacity}%` } });
   const term = (text, index) => [h("i", { class: `swatch series-${index + 1}` }), text];
-  const free = `${size(status.free_bytes)} of ${size(status.total_bytes)} raw space free`;
+  const free = `${size(status.writable_bytes)} can still be written`;
   return card(
     "Space",
     h("p", { class: "figure" }, `${size(stored)} used`, h("small", {}, free)),
