@@ -112,7 +112,7 @@ async def _run_server(config_path: str) -> None:
     )
     try:
         async with trio.open_nursery() as nursery:
-            await nursery.start(stop_at_signal, config.cluster, stopping.set)
+            await nursery.start(stop_at_signal, config.cluster, stopping, stopping.set)
             addresses = await nursery.start(node, config, ports)
             write_ready_file(config.ready_file, addresses)
             await refill_ballast(stopping)

@@ -119,7 +119,7 @@ async def _run_server(config_path: str) -> None:
             starting.cancel()
 
         async with reporting_crashes(ports.disk, stores.watch), trio.open_nursery() as nursery:
-            await nursery.start(stop_at_signal, config.cluster, stop)
+            await nursery.start(stop_at_signal, config.cluster, stopping, stop)
             with starting:
                 node = partial(run_node, pid=os.getpid(), stopping=stopping)
                 addresses = await nursery.start(node, config, ports, stores, access)

@@ -126,12 +126,14 @@ async def refill_ballast(stopping: trio.Event) -> None:
 
 async def stop_at_signal(
     cluster: str,
+    stopping: trio.Event,
     stop: Callable[[], None],
     *,
     task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED,
 ) -> None:
     """Call ``stop`` after the first SIGTERM, SIGINT or SIGHUP, once the mounts of this machine have
     sent their buffered changes: a shutdown or a logout signals them and the servers together.
+    Returns when ``stopping`` is set, also without a signal.
 
     A second signal ends the process immediately, except for SIGHUP, which systemd sends after
     SIGTERM at the end of a login.
@@ -154,11 +156,18 @@ async def stop_at_signal(
     is_nohup = signal.getsignal(signal.SIGHUP) == signal.SIG_IGN
     for number in orders if is_nohup else (*orders, signal.SIGHUP):
         signal.signal(number, on_signal)
-    task_status.started()
-    await signalled.wait()
-    for pid in await sync_mounts(cluster):
-        log.warning("the mount in process %d may still have buffered changes", pid)
-    stop()
+
+    async def obey() -> None:
+        await signalled.wait()
+        for pid in await sync_mounts(cluster):
+            log.warning("the mount in process %d may still have buffered changes", pid)
+        stop()
+
+    async with trio.open_nursery() as nursery:
+        nursery.start_soon(obey)
+        task_status.started()
+        await stopping.wait()
+        nursery.cancel_scope.cancel()
 
 
 def write_ready_file(path: str, addresses: list[str]) -> None:
