@@ -22,8 +22,14 @@ from .model import Fault
 
 FAULT_S = (1.0, 4.0)
 CALM_S = (1.0, 2.0)
+BESIDE_CALM_S = (2.0, 8.0)
 OVERLAP_SHARE = 0.3
 REPAIR_MAX_S = 90
+CHANGE_MAX_S = 240
+"""The time for a change of the machines, which moves data under load and beside other faults."""
+BESIDE_MAX = 4
+"""After this many other faults, a change of the machines is left to complete."""
+NOTHING = DisturbedPart(0)
 
 T = TypeVar("T")
 
@@ -92,8 +98,11 @@ class FaultSchedule:
             await _wait(until, rng.uniform(*CALM_S))
             if until.is_set():
                 break
-            if is_ready() and (first := await self._draw(rng, DisturbedPart(0))) is not None:
-                await self._inject_with_another(first, log, rng, until)
+            if is_ready() and (first := await self._draw(rng, NOTHING)) is not None:
+                if first.beside is None:
+                    await self._inject_with_another(first, log, rng, until)
+                else:
+                    await self._change_machines(first, log, rng, until, is_ready)
                 if not self._failures:
                     await self._recover()
                     await self._assess_outages(log)
@@ -110,12 +119,45 @@ class FaultSchedule:
                         f" {fault.description}"
                     )
 
+    async def _change_machines(
+        self,
+        change: Injection,
+        log: FaultLog,
+        rng: random.Random,
+        until: trio.Event,
+        is_ready: Callable[[], bool],
+    ) -> None:
+        """Inject other faults, one after the other, at random moments of a change."""
+        assert change.beside is not None
+        over, changed = trio.Event(), trio.Event()
+        over.set()
+
+        async def inject() -> None:
+            await self._inject(change, log, over, CHANGE_MAX_S)
+            changed.set()
+
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(inject)
+            for _ in range(BESIDE_MAX):
+                await _wait(changed, rng.uniform(*BESIDE_CALM_S))
+                if changed.is_set() or until.is_set() or self._failures or self._is_broken():
+                    break
+                if is_ready() and (other := await self._draw(rng, change.parts)) is not None:
+                    with change.beside():
+                        await self._inject_with_another(other, log, rng, until, change.parts)
+
     async def _inject_with_another(
-        self, first: Injection, log: FaultLog, rng: random.Random, until: trio.Event
+        self,
+        first: Injection,
+        log: FaultLog,
+        rng: random.Random,
+        until: trio.Event,
+        disturbed: DisturbedPart = NOTHING,
     ) -> None:
         """Overlapping faults end together, so that they cannot add up to a session lease."""
         duration_s = first.duration_s or rng.uniform(*FAULT_S)
-        second = await self._draw(rng, first.parts) if rng.random() < OVERLAP_SHARE else None
+        overlaps = rng.random() < OVERLAP_SHARE
+        second = await self._draw(rng, first.parts | disturbed) if overlaps else None
         offset_s = rng.uniform(0, FAULT_S[0] / 2)
         over = trio.Event()
         began_s = trio.current_time()
@@ -139,7 +181,9 @@ class FaultSchedule:
             kind, variants = self._kinds[kind_number]
             for number in variants.offers(rng):
                 found = await variants[number](rng)
-                if found is None or found.parts & disturbed or (disturbed and found.duration_s):
+                if found is None or found.parts & disturbed:
+                    continue
+                if disturbed and (found.duration_s or found.beside):
                     continue
                 if found.stalls and not self._may_stall:
                     continue
@@ -149,12 +193,14 @@ class FaultSchedule:
                 return found._replace(fault=replace(found.fault, kind=kind))
         return None
 
-    async def _inject(self, injection: Injection, log: FaultLog, over: trio.Event) -> None:
+    async def _inject(
+        self, injection: Injection, log: FaultLog, over: trio.Event, limit_s: float = REPAIR_MAX_S
+    ) -> None:
         fault = replace(injection.fault, began_s=now_s())
         if fault.isolates and self._assess is not None:
             fault = replace(fault, is_pending=True)
         log.begin(fault)
-        with trio.move_on_after(REPAIR_MAX_S) as scope:
+        with trio.move_on_after(limit_s) as scope:
             scope.shield = self._must_repair
             try:
                 async with injection.effect():
@@ -163,7 +209,7 @@ class FaultSchedule:
             except (Failure, TideError) as error:
                 self._failures.append(f"after the {fault.description}: {error}")
         if scope.cancelled_caught:
-            self._failures.append(f"the {fault.description} was not repaired in {REPAIR_MAX_S} s")
+            self._failures.append(f"the {fault.description} was not repaired in {limit_s} s")
         if injection.client is not None:
             injection.client.disturbed_s = now_s()
 

@@ -3,7 +3,7 @@
 import os
 import random
 from collections.abc import Awaitable, Callable, Sequence
-from contextlib import AbstractAsyncContextManager
+from contextlib import AbstractAsyncContextManager, AbstractContextManager
 from enum import Flag, auto
 from functools import partial
 from itertools import product
@@ -18,6 +18,7 @@ from ...machine import probes
 from ..testbed import bitflips, effects
 from ..testbed.clients import Client
 from ..testbed.health import GROUP_MIN, Health
+from ..testbed.machines import Machines
 from ..testbed.network import CUT, Links
 from ..testbed.servers import ScratchServer, Servers
 from ..testbed.time_source import now_s
@@ -43,18 +44,25 @@ class DisturbedPart(Flag):
     CHUNKSERVERS = auto()
     CLIENTS = auto()
     LATENCY = auto()
-    ALL = METASERVERS | CHUNKSERVERS | CLIENTS | LATENCY
+    MACHINES = auto()
+    """The set of servers."""
+    ALL = METASERVERS | CHUNKSERVERS | CLIENTS | LATENCY | MACHINES
+
+
+SERVERS = DisturbedPart.METASERVERS | DisturbedPart.CHUNKSERVERS
 
 
 class Injection(NamedTuple):
     """A fault that is ready to be injected. The schedule supplies the kind and the times of
-    ``fault``. ``duration_s``: 0 for the usual short time."""
+    ``fault``. ``duration_s``: 0 for the usual short time. With ``beside``, the effect takes as long
+    as it needs, and each other fault meanwhile happens within that block."""
 
     fault: Fault
     parts: DisturbedPart
     effect: Callable[[], AbstractAsyncContextManager[None]]
     duration_s: float = 0
     client: Client | None = None
+    beside: Callable[[], AbstractContextManager[None]] | None = None
 
     @property
     def stalls(self) -> bool:
@@ -169,7 +177,9 @@ class ServerChoices:
         found = [
             server
             for server in self._servers.of(CHUNKSERVER if role == CHUNKSERVER else METASERVER)
-            if server.is_running and (server.member.server == spare.leader) == (role == LEADER)
+            if server.is_running
+            and not server.is_in_transit
+            and (server.member.server == spare.leader) == (role == LEADER)
         ]
         if not found:
             return None
@@ -266,8 +276,8 @@ class ServerChoices:
         spare = await self._health.spare()
         if spare is None or not spare.chunkserver or self._servers.damaged is not None:
             return None
-        effect = partial(effects.fewer_replicas, self._servers, self._health, drained)
-        return Injection(fault, DisturbedPart.METASERVERS | DisturbedPart.CHUNKSERVERS, effect)
+        effect = partial(effects.fewer_replicas, self._health, drained)
+        return Injection(fault, SERVERS | DisturbedPart.MACHINES, effect)
 
     # --- disks ---------------------------------------------------------------------------------
 
@@ -284,7 +294,7 @@ class ServerChoices:
             return None
         fault = _fault(f"flipped bits in the replicas on {victim.name}")
         effect = partial(effects.bits_flipped, self._servers, victim, blocks, own_rng)
-        return Injection(fault, DisturbedPart.CHUNKSERVERS, effect)
+        return Injection(fault, DisturbedPart.CHUNKSERVERS | DisturbedPart.MACHINES, effect)
 
     async def _fill(self, role: str, rng: random.Random) -> Injection | None:
         """One full disk causes no ENOSPC (docs/recipes/full-disk.md)."""
@@ -316,6 +326,47 @@ class ServerChoices:
         return Injection(fault, DisturbedPart.ALL, effect, OUTAGE_S)
 
 
+class MachineChoices:
+    """The faults that change the machines of a temporary cluster. Each leaves three."""
+
+    def __init__(self, machines: Machines, servers: Servers, health: Health) -> None:
+        self._machines = machines
+        self._servers = servers
+        self._health = health
+
+    def variants(self) -> dict[str, list[Variant]]:
+        """The variants of each kind."""
+        cases = product((False, True), repeat=2)
+        retire: list[Variant] = [partial(self._retire, leads, dies) for leads, dies in cases]
+        return {"join": [self._join], "retire": retire}
+
+    async def _is_complete(self) -> bool:
+        spare = await self._health.spare()
+        return spare is not None and spare.metaserver and spare.chunkserver
+
+    async def _join(self, rng: random.Random) -> Injection | None:
+        if not await self._is_complete():
+            return None
+        fault = _fault("join of a fourth machine, and its retirement")
+        machines = self._machines
+        return Injection(
+            fault, DisturbedPart.MACHINES, machines.visited, beside=machines.beside_fault
+        )
+
+    async def _retire(self, leads: bool, dies: bool, rng: random.Random) -> Injection | None:
+        """After flipped bits or a power loss, a machine can have the only intact replica."""
+        servers, machines = self._servers, self._machines
+        is_needed = servers.damaged is not None or now_s() - servers.powered_s < POWER_REST_S
+        if (dies and is_needed) or not await self._is_complete():
+            return None
+        name = rng.choice(sorted(machines.joined))
+        victim = f"the leader's machine, {name}," if leads else name
+        fault = _fault(f"retirement of {victim} after {'its death and ' * dies}a join")
+        parts = DisturbedPart.MACHINES | SERVERS if dies else DisturbedPart.MACHINES
+        effect = partial(machines.replaced, name, leads=leads, dies=dies)
+        return Injection(fault, parts, effect, beside=machines.beside_fault)
+
+
 FAULTS: dict[str, str] = {
     "kill-leader": "kill -9 and restart the leader",
     "kill-follower": "kill -9 and restart another metaserver",
@@ -332,6 +383,8 @@ FAULTS: dict[str, str] = {
     "bitflip": "flip bits in the replicas of one chunkserver",
     "replica-count": "lower the replica count by one, and raise it again",
     "drain": "drain a chunkserver, at a lower replica count",
+    "join": "a fourth machine joins, and is retired again",
+    "retire": "a machine joins, and a live or a dead one is retired",
     "disk-full": "fill the disks of servers (root only)",
     "power-loss": "servers lose all unsynced data and restart (root only)",
 }
@@ -344,7 +397,10 @@ GROUPS = {
 
 NEED_RELAY = frozenset({"partition", "delay"})
 NEED_DISKS = frozenset({"disk-full", "power-loss"})
-_TEMPORARY_ONLY = NEED_RELAY | NEED_DISKS | {"kill-servers", "bitflip", "replica-count", "drain"}
+NEED_MACHINES = frozenset({"join", "retire"})
+_TEMPORARY_ONLY = (
+    NEED_RELAY | NEED_DISKS | NEED_MACHINES | {"kill-servers", "bitflip", "replica-count", "drain"}
+)
 
 
 def obstacle(name: str, plan: StressPlan) -> str:

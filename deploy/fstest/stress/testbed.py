@@ -34,6 +34,7 @@ from ..testbed import recordings
 from ..testbed.clients import Client, mount_all, unmount_all, unwritable_root
 from ..testbed.health import Health
 from ..testbed.janitor import Janitor, Removal, employed, environment
+from ..testbed.machines import FIRST_MACHINE, Machines, first_address
 from ..testbed.process import Process
 from ..testbed.recordings import Recorded
 from ..testbed.servers import TEMPORARY, Servers
@@ -48,7 +49,15 @@ from .cluster_checks import ClusterChecks, repeated_if_unknown
 from .command_fault import CommandFault
 from .fault_log import FaultLog
 from .fault_schedule import FaultSchedule
-from .faults import KILL_CLIENT, NEED_DISKS, NEED_RELAY, ClientChoices, ServerChoices
+from .faults import (
+    KILL_CLIENT,
+    NEED_DISKS,
+    NEED_MACHINES,
+    NEED_RELAY,
+    ClientChoices,
+    MachineChoices,
+    ServerChoices,
+)
 from .model import (
     CLUSTER,
     COMMAND,
@@ -177,6 +186,7 @@ class Testbed:
         self._plan = plan
         self._janitor = janitor
         self._servers: Servers | None = None
+        self._machines: Machines | None = None
         self._of_workloads: list[Process] = []
         self._absent_before: set[str] = set()
         self._is_checked = False
@@ -248,6 +258,8 @@ class Testbed:
         variants = of_clients.variants()
         if self._servers is not None:
             variants |= ServerChoices(self._servers, self._health, of_clients).variants()
+            if self._machines is not None:
+                variants |= MachineChoices(self._machines, self._servers, self._health).variants()
         checks_only_a_command = bool(self._plan.check) and self._plan.workloads == [RUN]
         return FaultSchedule(
             {kind: variants[kind] for kind in self._plan.faults},
@@ -278,9 +290,10 @@ class Testbed:
         with suppress(OSError):  # only the wait for the write-back log matters
             sync_directory(Path(client.point))
         conflicts = _settled_conflicts(client) if mode_named(client.mode).disconnects else None
+        servers = [*self._servers.all, *self._servers.retired]
         of_client, of_others, of_leaders = (
             [record.event for record in recordings.read(process.directory for process in processes)]
-            for processes in ([client], set(self._clients) - {client}, self._servers.all)
+            for processes in ([client], set(self._clients) - {client}, servers)
         )
         since_ns = (wall_s() - now_s() + outage.began_s) * 1e9
         recorded = [loss.saved for loss in client.record() if loss.batch.time_ns >= since_ns]
@@ -290,11 +303,14 @@ class Testbed:
         return costs_of(outage.began_s, of_client, of_others, of_leaders, recorded)
 
     async def _start_temporary(self) -> None:
+        has_machines = not NEED_MACHINES.isdisjoint(self._plan.faults)
+        shape = FIRST_MACHINE if has_machines else TEMPORARY
         self._servers = await Servers.temporary(
             self._janitor,
             has_relay=not NEED_RELAY.isdisjoint(self._plan.faults),
             has_disks=not NEED_DISKS.isdisjoint(self._plan.faults),
-            shape=FOR_RECORDING if self._plan.crash_states else TEMPORARY,
+            shape=FOR_RECORDING if self._plan.crash_states else shape,
+            address=first_address() if has_machines else "",
         )
         if self._servers.network is not None:
             await self._servers.network.start(self._processes())
@@ -302,6 +318,9 @@ class Testbed:
         for server in self._servers.all:
             (server.directory / recordings.RINGS).mkdir(parents=True)
         await self._servers.start(self._servers.all)
+        if has_machines:
+            self._machines = Machines(self._servers, self._health, self._janitor.layout)
+            await self._machines.complete()
         if missing := await self._health.wait_until_up(RECOVERY_MAX_S):
             raise Failure(Exit.FAILURE, f"the temporary cluster lacks {', '.join(missing)}")
 

@@ -107,6 +107,18 @@ class Disk:
 
     async def reboot(self) -> None:
         """Mount the disk again after ``cut_power``, once its server has exited. Failure."""
+        await self._unmount()
+        self._point.mkdir(mode=0o700)
+        await self._wait_until_released()
+        await self._mount()
+        await trio.to_thread.run_sync(self._sync)
+
+    async def remove(self) -> None:
+        """Delete the disk, once its server has exited. Failure."""
+        await self._unmount()
+        self._image.unlink()
+
+    async def _unmount(self) -> None:
         # Clients that read replicas directly close a file when its path is gone
         # (client/servers/local_chunks.py).
         await _run("umount", "--lazy", self._point)
@@ -114,10 +126,6 @@ class Disk:
         # and mount(8) would reuse its failed file system. Removing the mount point detaches such
         # copies (mount_namespaces(7), "Restrictions on mount namespaces").
         self._point.rmdir()
-        self._point.mkdir(mode=0o700)
-        await self._wait_until_released()
-        await self._mount()
-        await trio.to_thread.run_sync(self._sync)
 
     async def _wait_until_released(self) -> None:
         """Wait until the failed file system has lost its last user, and with it its loop device."""

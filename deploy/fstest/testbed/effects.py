@@ -13,6 +13,7 @@ import trio
 
 from ....fs.errors import Code, TideError
 from ....fs.messages.chunkservers import DrainChunkservers
+from ....fs.messages.meta import GetStatus
 from ....fs.messages.replica_count import SetReplicaCount
 from ...admin.leader.session import open_session
 from ...local_cluster.cluster import open_cluster
@@ -90,15 +91,13 @@ async def taken_over(client: Client) -> AsyncIterator[None]:
 
 
 @asynccontextmanager
-async def fewer_replicas(
-    servers: Servers, health: Health, drained: Sequence[ScratchServer]
-) -> AsyncIterator[None]:
+async def fewer_replicas(health: Health, drained: Sequence[ScratchServer]) -> AsyncIterator[None]:
     """Lower the replica count by one, which lets a cluster without a spare chunkserver drain one.
     TideError."""
     target = health.target
-    replicas = servers.cluster.file.replicas
     numbers = [server.member.server for server in drained]
     async with open_session(target, target.metaserver_addresses()) as session:
+        replicas = (await session.call(GetStatus())).replicas_wanted
         await session.call(SetReplicaCount(replicas - 1))
         try:
             await session.call(DrainChunkservers(numbers))

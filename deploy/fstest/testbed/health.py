@@ -6,9 +6,11 @@ from typing import NamedTuple, TypeVar
 import trio
 
 from ....fs.errors import TideError
+from ....fs.messages.access import ListAccess
 from ....fs.messages.check import CheckCopies
 from ....fs.messages.hello import CHUNKSERVER
 from ....fs.messages.meta import GetStatus
+from ....fs.messages.steering import ListPendingWork
 from ...admin.leader.group_view import GroupObserver
 from ...admin.leader.rpc_client import with_client
 from ...admin.leader.target import Target
@@ -79,6 +81,22 @@ class Health:
             return await self.ask(work) if handles else []
         except TideError:
             return []
+
+    async def has_retired(self, server: int) -> bool:
+        """Whether the machine of a server has no access, and no retirement is under way."""
+
+        async def work(observer: GroupObserver) -> bool:
+            leader = (await observer.wait_leader()).leader
+            assert leader is not None
+            accesses = (await observer.client.call(leader.addresses, ListAccess())).accesses
+            works = (await observer.client.call(leader.addresses, ListPendingWork())).works
+            invited = {number for access in accesses for _, number in access.servers}
+            return server not in invited and not any(work.machine for work in works)
+
+        try:
+            return await self.ask(work)
+        except TideError:
+            return False
 
     async def absent(self) -> set[str]:
         """The names of the servers that are down, and "a leader" if there is none."""

@@ -4,6 +4,7 @@ from pathlib import Path
 
 LOG = "log"
 """The name of the log in the directory of a server or a client."""
+MACHINE = "machine-"
 
 
 class ScratchLayout:
@@ -14,7 +15,8 @@ class ScratchLayout:
         self.cluster = scratch / "cluster"
         """The directory of a temporary cluster."""
         self.clients = scratch / "clients"
-        """For each mount, the working directory of its client, with the log and the cache."""
+        """For each mount, the working directory of its client, with the log and the cache.
+        For each machine, the output of the commands that concern it."""
         self.cache_home = scratch / "cache"
         """Replaces ``~/.cache``, in which each mount would register its cache."""
         self.disk_cache = scratch / "disk-cache"
@@ -24,6 +26,10 @@ class ScratchLayout:
     def point(self, mount: str) -> Path:
         """The mount point of a mount."""
         return self.scratch / mount
+
+    def machine(self, number: int) -> Path:
+        """The cluster directory of a machine that joins the temporary cluster."""
+        return self.scratch / f"{MACHINE}{number}"
 
     def contains(self, path: str) -> bool:
         """Whether an absolute path is below the scratch directory."""
@@ -35,4 +41,5 @@ class ScratchLayout:
 
     def logs(self) -> list[Path]:
         """The logs of all clients, and of the servers of a temporary cluster."""
-        return [log for top in (self.cluster, self.clients) for log in top.glob(f"*/{LOG}*")]
+        tops = self.cluster, *self.scratch.glob(f"{MACHINE}*"), self.clients
+        return [log for top in tops for log in top.glob(f"*/{LOG}*")]

@@ -2,7 +2,8 @@
 
 The relay listens at the addresses in ``cluster.toml``, and each server on a private socket. A
 chunkserver publishes the address on which it listens. It therefore starts on a new address while
-its links are cut, and that address leads to the relay before any other process learns it.
+its links are cut, and that address leads to the relay before any other process learns it. For
+the same reason, a chunkserver has no TCP port behind the relay.
 """
 
 import itertools
@@ -10,20 +11,24 @@ import subprocess
 import sys
 from collections.abc import AsyncIterator, Iterable, Sequence
 from contextlib import AbstractAsyncContextManager, asynccontextmanager
+from ipaddress import IPv4Address
 from pathlib import Path
 
 import msgspec
 import trio
 
+from ....fs.addresses import tcp_address
 from ....fs.messages.hello import CHUNKSERVER
 from ...local_cluster.cluster import Cluster
 from ...local_cluster.cluster_file import Member
 from ...terminal.exits import Exit, Failure
 from .process import Process
-from .relay_process import Delays, RelayRoutes, ReplyLoss
+from .relay_process import Delays, Order, Port, RelayRoutes, ReplyLoss
 
 CUT = None
 """The delay of a link that delivers nothing."""
+ADDRESSES_EACH = 2
+"""A machine has two consecutive IP addresses: that of the relay, and that of its metaserver."""
 
 Links = Iterable[tuple[str, str]]
 
@@ -44,10 +49,18 @@ class RelayedCluster(Cluster):
         """The socket of the server itself."""
         return self.front(member).with_suffix(".real")
 
+    def ports(self, member: Member) -> tuple[Port, Port] | None:
+        """The TCP port of the relay for a server, and that of the server itself."""
+        if member.role == CHUNKSERVER or not self.file.address:
+            return None
+        front = self.file.address
+        return (front, member.port), (str(IPv4Address(front) + 1), member.port)
+
     def listen_addresses(self, member: Member) -> list[str]:
         """The address for the next start of a server."""
         if member.role != CHUNKSERVER:
-            return [f"unix:{self.back(member)}"]
+            ports = self.ports(member)
+            return [f"unix:{self.back(member)}", *([tcp_address(*ports[1])] if ports else [])]
         self._published[member.name] = self.socket_directory() / f"{next(self._numbers)}.sock"
         return [f"unix:{self._published[member.name]}"]
 
@@ -64,25 +77,40 @@ class Network(Process):
     def __init__(self, cluster: RelayedCluster, directory: Path) -> None:
         super().__init__(directory.name, directory)
         self._cluster = cluster
+        self._servers: dict[str, tuple[RelayedCluster, Member]] = {}
+        self._callers: dict[str, str] = {}
         self._delays: list[Delays] = []
         self._talking = trio.Lock()
         self._relay: subprocess.Popen[bytes] | None = None
 
     async def start(self, callers: Sequence[Process]) -> None:
         """Start the relay for these servers and clients. Failure."""
-        cluster = self._cluster
-        cluster.make_socket_directory()
         self._spawn()
-        servers = {
-            member.name: (str(cluster.front(member)), str(cluster.back(member)))
-            for member in cluster.file.members
-        }
-        await self._send(
-            RelayRoutes(servers, {str(caller.directory): caller.name for caller in callers})
-        )
+        await self.add(self._cluster, callers)
+
+    async def add(self, cluster: RelayedCluster, callers: Sequence[Process]) -> None:
+        """Also relay for the servers of a further directory, and for further callers. Failure."""
+        cluster.make_socket_directory()
+        self._servers |= {member.name: (cluster, member) for member in cluster.file.members}
+        self._callers |= {str(caller.directory): caller.name for caller in callers}
+        await self._send_routes()
+
+    async def remove(self, names: Iterable[str]) -> None:
+        """Close the sockets for servers that have left. Failure."""
+        for name in names:
+            del self._servers[name]
+        await self._send_routes()
+
+    async def _send_routes(self) -> None:
+        routes = RelayRoutes({}, self._callers)
+        for name, (cluster, member) in self._servers.items():
+            routes.servers[name] = str(cluster.front(member)), str(cluster.back(member))
+            if ports := cluster.ports(member):
+                routes.ports[name] = ports
+        await self._send(routes)
 
     def _spawn(self) -> None:
-        self.directory.mkdir()
+        self.directory.mkdir(parents=True)
         with self.log.open("ab") as log:
             self._relay = subprocess.Popen(
                 [sys.executable, "-P", "-m", f"{__package__}.relay_process"],
@@ -112,7 +140,7 @@ class Network(Process):
 
     def isolated(self, name: str) -> AbstractAsyncContextManager[None]:
         """Cut the links of a process to all servers, for the duration of the block."""
-        return self.shaped(((name, to.name) for to in self._cluster.file.members), CUT)
+        return self.shaped(((name, server) for server in self._servers), CUT)
 
     async def lose_reply(self, loss: ReplyLoss) -> None:
         """Order or cancel the loss of a reply."""
@@ -126,9 +154,10 @@ class Network(Process):
             return
         async with self.isolated(member.name):
             yield
-            self._cluster.divert(member)
+            cluster, _ = self._servers[member.name]
+            cluster.divert(member)
 
-    async def _send(self, order: RelayRoutes | Delays | ReplyLoss) -> None:
+    async def _send(self, order: Order) -> None:
         relay = self._relay
         assert relay is not None
         assert relay.stdin is not None

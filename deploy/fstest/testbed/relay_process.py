@@ -1,17 +1,17 @@
 """The relay: forwards all connections to the servers, and delays or holds their bytes on request.
 
-The first line of standard input has the routes, and each further line replaces the delays of all
-links, or is a ``ReplyLoss``. The relay acknowledges each line with one byte. It identifies a caller
+Each line of standard input replaces the routes, or the delays of all links, or is a
+``ReplyLoss``. The relay acknowledges each line with one byte. It identifies a caller
 by its working directory, so commands such as ``tidefs status`` are never affected. Like a network
 that drops packets, a cut link delivers nothing, not even the end of a connection, until it is
 repaired.
 """
 
+import errno
 import math
 import os
 import select
 import socket
-import struct
 import sys
 from collections import deque
 from collections.abc import Callable
@@ -22,29 +22,31 @@ import msgspec
 
 from ....fs.messages.meta import NoteReadings
 from ....fs.rpc.frames import MAGIC, PREFIX
+from .socket_peers import directory_of_peer
 from .time_source import now_s
 
 READ_BYTES = 256 << 10
 QUEUE_MAX_BYTES = 4 << 20
 SEND_BUFFER_BYTES = 2 << 20
 BACKLOG = 512
-UCRED = struct.Struct("iII")
-"""The result of SO_PEERCRED (unix(7)): pid, uid, gid."""
+
+Port = tuple[str, int]
 
 
-class RelayRoutes(msgspec.Struct):
+class RelayRoutes(msgspec.Struct, tag=True):
     """``servers``: by name, the socket of the relay and that of the server. ``callers``: the name
-    of each server and client, by its working directory."""
+    of each server and client, by its working directory. ``ports``: like ``servers``, for TCP."""
 
     servers: dict[str, tuple[str, str]]
     callers: dict[str, str]
+    ports: dict[str, tuple[Port, Port]] = {}
 
 
 Delays = list[tuple[str, str, float | None]]
 """The two ends of a link, and its delay in seconds in each direction. None: the link is cut."""
 
 
-class ReplyLoss(msgspec.Struct):
+class ReplyLoss(msgspec.Struct, tag=True):
     """While this ``is_ordered``, the next change of ``caller`` reaches its server, and the
     connection then breaks instead of delivering the reply."""
 
@@ -52,7 +54,8 @@ class ReplyLoss(msgspec.Struct):
     is_ordered: bool
 
 
-_ORDERS: msgspec.json.Decoder[Delays | ReplyLoss] = msgspec.json.Decoder(Delays | ReplyLoss)
+Order = RelayRoutes | Delays | ReplyLoss
+_ORDERS: msgspec.json.Decoder[Order] = msgspec.json.Decoder(Order)
 
 
 class End:
@@ -64,6 +67,8 @@ class End:
     def __init__(self, connection: socket.socket, link: frozenset[str]) -> None:
         connection.setblocking(False)
         connection.setsockopt(socket.SOL_SOCKET, socket.SO_SNDBUF, SEND_BUFFER_BYTES)
+        if connection.family == socket.AF_INET:
+            connection.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
         self.socket = connection
         self.link = link
         self.delay_s = 0.0
@@ -87,7 +92,8 @@ class RelayLoop:
         self._timed: set[End] = set()
         self._handlers: dict[int, Callable[[], None]] = {}
         self._delays_s: dict[frozenset[str], float] = {}
-        self._routes: RelayRoutes | None = None
+        self._listeners: dict[str | Port, socket.socket] = {}
+        self._callers: dict[str, str] = {}
         self._losing: set[str] = set()
         self._input = b""
 
@@ -118,9 +124,9 @@ class RelayLoop:
             sys.exit()
         *lines, self._input = (self._input + data).split(b"\n")
         for line in lines:
-            if self._routes is None:
-                self._listen(msgspec.json.decode(line, type=RelayRoutes))
-            elif not isinstance(order := _ORDERS.decode(line), ReplyLoss):
+            if isinstance(order := _ORDERS.decode(line), RelayRoutes):
+                self._listen(order)
+            elif not isinstance(order, ReplyLoss):
                 self._shape(order)
             elif order.is_ordered:
                 self._losing.add(order.caller)
@@ -129,12 +135,23 @@ class RelayLoop:
             os.write(sys.stdout.fileno(), b"\n")
 
     def _listen(self, routes: RelayRoutes) -> None:
-        self._routes = routes
-        for name, (front, _) in routes.servers.items():
-            listener = socket.socket(socket.AF_UNIX)
+        self._callers = routes.callers
+        wanted: dict[str | Port, tuple[str, str | Port]] = {
+            front: (name, back)
+            for of_family in (routes.servers, routes.ports)
+            for name, (front, back) in of_family.items()
+        }
+        for front in self._listeners.keys() - wanted:
+            with self._listeners.pop(front) as listener:
+                del self._handlers[listener.fileno()]
+        for front in wanted.keys() - self._listeners:
+            listener = socket.socket(socket.AF_UNIX if isinstance(front, str) else socket.AF_INET)
+            listener.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
             listener.bind(front)
             listener.listen(BACKLOG)
-            self._watch(listener.fileno(), partial(self._accept, listener, name, routes))
+            listener.setblocking(False)
+            self._listeners[front] = listener
+            self._watch(listener.fileno(), partial(self._accept, listener, *wanted[front]))
 
     def _shape(self, delays: Delays) -> None:
         self._delays_s = {}
@@ -147,13 +164,17 @@ class RelayLoop:
         for end in [*self._ends.values()]:
             self._send(end)
 
-    def _accept(self, listener: socket.socket, server: str, routes: RelayRoutes) -> None:
-        incoming, _ = listener.accept()
-        name = routes.callers.get(_directory_of_peer(incoming), "")
+    def _accept(self, listener: socket.socket, server: str, back: str | Port) -> None:
+        try:
+            incoming, _ = listener.accept()
+        except (BlockingIOError, ConnectionAbortedError):
+            return
+        name = self._callers.get(directory_of_peer(incoming, self._callers), "")
         link = frozenset((name, server))
         caller = End(incoming, link)
-        callee = End(socket.socket(socket.AF_UNIX), link)
-        if callee.socket.connect_ex(routes.servers[server][1]):
+        callee = End(socket.socket(listener.family), link)
+        # A TCP connection that is refused later ends like any other.
+        if callee.socket.connect_ex(back) not in (0, errno.EINPROGRESS):
             caller.socket.close()
             callee.socket.close()
             return
@@ -248,15 +269,6 @@ def _send_some(connection: socket.socket, data: bytes) -> int:
         return 0
     except OSError:
         return len(data)
-
-
-def _directory_of_peer(connection: socket.socket) -> str:
-    pid, _, _ = UCRED.unpack(
-        connection.getsockopt(socket.SOL_SOCKET, socket.SO_PEERCRED, UCRED.size)
-    )
-    with suppress(OSError):
-        return os.readlink(f"/proc/{pid}/cwd")
-    return ""
 
 
 if __name__ == "__main__":

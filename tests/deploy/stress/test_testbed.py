@@ -26,6 +26,7 @@ from tidefs.deploy.local_cluster.processes import command_line
 from tidefs.deploy.terminal.exits import Exit, Failure
 from tidefs.fs.limits import MIB
 from tidefs.fs.messages.hello import CHUNKSERVER
+from tidefs.fs.messages.meta import GetStatus
 from tidefs.tests.waiting import wait_until
 
 PLAN = StressPlan("", [], "uncached", "uncached", 1, [], [], [], 1, 1)
@@ -200,6 +201,40 @@ async def test_each_fault_has_its_effect(tmp_path, temporary):
         assert crash.detail.startswith("meta-1 has exited with status -9")
     assert remains(temporary) == []
     assert "machine crashed" in (logs / "chunk-1.log").read_text()
+
+
+async def machines_of(bed):
+    """The servers that the leader lists, by their names in the testbed."""
+    leader = (await bed._health.ask(lambda observer: observer.wait_leader())).leader
+    status = await bed._health.ask(lambda one: one.client.call(leader.addresses, GetStatus()))
+    names = {one.member.server: one.name for one in (*bed._servers.all, *bed._servers.retired)}
+    return sorted(names[server.server] for server in status.servers), status.replicas_wanted
+
+
+@pytest.mark.full
+@pytest.mark.mount
+@pytest.mark.parametrize("other", ["partition", pytest.param("power-loss", marks=needs_disks)])
+async def test_live_and_dead_machines_are_replaced(tmp_path, temporary, other):
+    def servers(*numbers):
+        return [f"{role}-{number}" for role in ("chunk", "meta") for number in numbers], 3
+
+    logs = tmp_path / "logs"
+    logs.mkdir()
+    plan = replace(PLAN, faults=["retire", other], logs=str(logs))
+    async with open_testbed(plan, lambda text: None) as bed:
+        file, data = Path(bed.mounts[0].point, "file"), os.urandom(MIB)
+        assert await machines_of(bed) == servers(1, 2, 3)
+        await trio.to_thread.run_sync(write_synced, file, data)
+        for name, dies in ("machine-2", False), ("machine-3", True):
+            async with bed._machines.replaced(name, leads=True, dies=dies):
+                pass
+        assert await machines_of(bed) == servers(1, 4, 5)
+        assert await trio.to_thread.run_sync(file.read_bytes) == data
+        assert verdicts([*await bed.check(), *bed.check_processes()]) == {(Verdict.PASSED, "")}
+        if other == "partition":
+            await check_partitions(bed, file, data)
+    assert remains(temporary) == []
+    assert "is retired" in (logs / "meta-2.log").read_text()
 
 
 def kill_at(text, *arguments):

@@ -12,7 +12,9 @@ from pathlib import Path
 
 import msgspec
 import pytest
+from msgspec.structs import replace
 from tidefs.deploy.fstest.testbed import relay_process
+from tidefs.deploy.fstest.testbed.machines import first_address
 from tidefs.deploy.fstest.testbed.relay_process import QUEUE_MAX_BYTES, RelayRoutes
 
 
@@ -29,7 +31,8 @@ class Relay:
         for name, listener in self._listeners.items():
             listener.bind(routes[name][1])
             listener.listen()
-        self.order(RelayRoutes(routes, {os.getcwd(): "me"}))
+        self.routes = RelayRoutes(routes, {os.getcwd(): "me"})
+        self.order(self.routes)
 
     def _socket(self):
         return self._stack.enter_context(socket.socket(socket.AF_UNIX))
@@ -59,6 +62,24 @@ class Relay:
 def relay():
     with ExitStack() as stack:
         yield Relay(stack)
+
+
+def test_a_tcp_link_can_be_added_cut_and_removed():
+    with ExitStack() as stack:
+        relay = Relay(stack)
+        server = stack.enter_context(socket.create_server(("127.0.0.1", 0)))
+        front = first_address(), server.getsockname()[1]
+        relay.order(replace(relay.routes, ports={"a": (front, server.getsockname())}))
+        relay.order([("a", "me", None)])
+        near = stack.enter_context(socket.create_connection(front))
+        far = stack.enter_context(server.accept()[0])
+        near.send(b"hello")
+        assert relay.is_silent(far)
+        relay.order([])
+        assert far.recv(9) == b"hello"
+        relay.order(relay.routes)
+        with pytest.raises(ConnectionRefusedError):
+            socket.create_connection(front)
 
 
 def test_a_cut_link_holds_bytes_and_the_end_of_a_connection(relay):

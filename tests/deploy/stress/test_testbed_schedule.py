@@ -2,14 +2,14 @@
 
 import random
 from collections import Counter
-from contextlib import asynccontextmanager, closing
+from contextlib import asynccontextmanager, closing, contextmanager
 from itertools import combinations, pairwise
 
 import pytest
 import trio
 from msgspec.structs import replace
 from tidefs.deploy.fstest.stress.fault_log import FaultLog
-from tidefs.deploy.fstest.stress.fault_schedule import FaultSchedule
+from tidefs.deploy.fstest.stress.fault_schedule import BESIDE_MAX, REPAIR_MAX_S, FaultSchedule
 from tidefs.deploy.fstest.stress.faults import (
     FAULTS,
     ISOLATION_S,
@@ -94,6 +94,38 @@ async def test_kinds_come_up_evenly_and_overlap_only_in_different_parts(log, aut
         if one[1] < other[2] and other[1] < one[2]
     }
     assert overlaps == {frozenset("ac"), frozenset("bc")}
+
+
+async def test_other_faults_happen_during_a_change_of_the_machines(log, autojump_clock):
+    faults, changes, beside = Faults(log), [], []
+
+    @asynccontextmanager
+    async def change():
+        began = trio.current_time()
+        await trio.sleep(REPAIR_MAX_S + 1)
+        yield
+        changes.append((began, trio.current_time()))
+
+    @contextmanager
+    def note_other():
+        began = trio.current_time()
+        yield
+        beside.append((began, trio.current_time()))
+
+    async def prepare(rng):
+        parts = DisturbedPart.MACHINES | DisturbedPart.CHUNKSERVERS
+        return Injection(Fault("", "change", 0), parts, change, beside=note_other)
+
+    others = {kind: [faults.variant(kind, part)] for kind, part in PARTS.items()}
+    assert await faults.round(schedule_of({"change": [prepare], **others}), 1_000) == []
+
+    def within(spans):
+        return [one for one in faults.spans if any(a <= one[1] and one[2] <= b for a, b in spans)]
+
+    assert {kind for kind, _, _ in within(changes)} == {"a", "b"}
+    assert within(changes) == within(beside)
+    assert len(beside) <= BESIDE_MAX * len(changes)
+    assert all(fault.ended_s for fault in log.faults())
 
 
 async def test_an_impossible_fault_does_not_hold_up_the_others(log, autojump_clock):
