@@ -83,6 +83,10 @@ class Server(Machine):
         self._supervisor = None
         self.power_on()
 
+    def _environment(self):
+        """The journals of its mounts lose power with the machine."""
+        return {**super()._environment(), "XDG_STATE_HOME": str(self.home)}
+
     def power_on(self):
         for disk in self.disks:
             disk.mount()
