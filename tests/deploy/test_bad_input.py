@@ -2,6 +2,7 @@
 
 import errno
 import os
+import socket
 from pathlib import Path
 
 import pytest
@@ -62,6 +63,15 @@ def here(stage, tmp_path, monkeypatch):
     monkeypatch.chdir(tmp_path)
     (tmp_path / "mnt").mkdir()
     return tmp_path
+
+
+def test_a_token_whose_machines_are_gone_is_answered_with_the_remedy(here):
+    with socket.socket() as closed:
+        closed.bind(("127.0.0.1", 0))
+        source = f"{TOKEN}@127.0.0.1:{closed.getsockname()[1]}"
+        done = run("join", source, "new")
+    assert done.exit_code == Exit.UNREACHABLE, done.output
+    assert "`tidefs invite` on another machine" in done.output
 
 
 @pytest.mark.parametrize("text", MISTYPED)
