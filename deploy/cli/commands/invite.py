@@ -14,10 +14,11 @@ from ...admin.access.enrolment import (
     with_leader,
 )
 from ...admin.access.invitations import invite_machines, withdraw_invitations
-from ...admin.access.joining import check_same_cluster, join_servers, split_token
+from ...admin.access.joining import join_servers, resume_join, split_token
 from ...admin.leader.session import Session
 from ...admin.leader.sources import parse_directory, parse_source
 from ...admin.leader.target import Target
+from ...admin.servers.boot_service import check_service_possible, start_service
 from ...admin.servers.machines import wait_joined
 from ...admin.servers.membership import describe_new
 from ...local_cluster.access import check_own_address
@@ -27,7 +28,7 @@ from ...local_cluster.cluster_file import new_server_id
 from ...local_cluster.mount_refs import keep_running
 from ...terminal.console import count, echo, shell_word
 from ...terminal.exits import Exit, Failure
-from .common import print_lines, source_argument
+from .common import print_lines, service_option, source_argument
 
 
 @click.command()
@@ -99,7 +100,8 @@ def invite(
     help="The host name or IP address at which other machines reach this one. Default: the local"
     " address of the route to SOURCE.",
 )
-def join(source_text: str, directory: Path, address: str) -> None:
+@service_option
+def join(source_text: str, directory: Path, address: str, service: bool) -> None:
     """Join a cluster with an invitation, and start servers on this machine.
 
     SOURCE is the invitation that `tidefs up --address` or `tidefs invite` printed
@@ -115,18 +117,21 @@ def join(source_text: str, directory: Path, address: str) -> None:
         raise Failure(Exit.USAGE, "SOURCE must begin with a token: `tidefs invite` prints it")
     if address:
         check_own_address(address)
+    if service:
+        check_service_possible(directory)
     directory = make_directory(directory)
     with locked(directory, echo):
         if is_cluster(directory):
             cluster = open_cluster(directory)
             cluster.check_not_retired()
-            check_same_cluster(cluster, token)
+            resume_join(cluster, token)
             echo(f"{directory} has joined this cluster already, so the token is not used")
         else:
             cluster = join_servers(token, source.addresses, directory, address)
         keep_running(directory)
-        for failure in cluster.start(echo).failures.values():
-            raise failure
+        started = None if service else cluster.start(echo)
+    for failure in (started or start_service(cluster)).failures.values():
+        raise failure
     target = Target(str(directory))
     wait_joined(target, cluster)
     servers = cluster.file.members
