@@ -10,7 +10,7 @@ from functools import wraps
 from typing import Any, Concatenate, ParamSpec, TypeVar
 
 from ...fs.errors import Code, TideError
-from . import attributes, listings, locks, names, opening, staging, watching
+from . import attributes, listings, locks, names, opening, staging, uploads, watching
 from . import locations as _locations
 from . import snapshots as _snapshots
 from .errors import ATTEMPTS_MAX, MovedError, closed_error, os_error
@@ -100,6 +100,7 @@ class AsyncFileSystem:
     truncate = _method(opening.truncate)
     stage = _method(staging.stage, changes=True)
     put = _method(staging.put)
+    put_many = _method(uploads.put_many)
     copy = _method(staging.copy, changes=True)
     locations = _method(_locations.locations)
 

@@ -16,6 +16,7 @@ from ...fs.messages.referrals import GetReferral, Location, Referral
 from ...fs.round_trip import LINK_ROUND_TRIPS
 from .clients import Clients
 from .fence import Fence
+from .new_files import NewFiles
 from .permissions import Permissions
 from .results import inode_base_of
 
@@ -31,6 +32,7 @@ class ConnectedCluster:
         self.id = clients.own.cluster
         self.inode_base = 0 if is_home else inode_base_of(self.id)
         self.permissions = Permissions(self.vfs.getxattr, read_only=read_only)
+        self.new_files = NewFiles(self.vfs.core.meta, self.vfs.core.clock)
         self.resources: dict[trio.abc.AsyncResource, None] = {}
         """The files that the end of the connection must close."""
         self._locks: WeakValueDictionary[int, trio.Lock] = WeakValueDictionary()

@@ -15,7 +15,7 @@ ATTEMPTS_MAX = 32
 """How often a path is resolved if its inodes keep being replaced or moved before they are used."""
 _PLAIN = frozenset({Code.NO_ENTRY, Code.EXISTS, Code.NOT_A_DIRECTORY, Code.IS_A_DIRECTORY})
 """The details of these errors name only inodes, which say less than the path."""
-_UNREACHABLE = frozenset({Code.DISCONNECTED, Code.NOT_LEADER, Code.UNAVAILABLE})
+UNREACHABLE = frozenset({Code.DISCONNECTED, Code.NOT_LEADER, Code.UNAVAILABLE})
 
 
 class ConflictError(OSError):
@@ -48,7 +48,7 @@ def os_error(error: TideError, filename: Any = None, filename2: Any = None) -> O
     detail = error.detail
     kind = OSError
     number = error.errno
-    if code in _UNREACHABLE:
+    if code in UNREACHABLE:
         kind = ConnectionError
         number = errno.ENOTCONN
         text = f"the cluster is unreachable ({detail or error}); {CHECK_CLUSTER}"

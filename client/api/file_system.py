@@ -156,6 +156,7 @@ class FileSystem:
     read_range = _blocking(AsyncFileSystem.read_range)
     truncate = _blocking(AsyncFileSystem.truncate)
     stage = _wrapping(AsyncFileSystem.stage, StagedFile)
+    put_many = _blocking(AsyncFileSystem.put_many)
     copy = _blocking(AsyncFileSystem.copy)
     locations = _blocking(AsyncFileSystem.locations)
 

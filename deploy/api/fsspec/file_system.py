@@ -40,6 +40,7 @@ from .connections import (
 )
 from .files import NewFile, NewTextFile, ReadFile, WholeFiles, open_at
 from .routing import AnyCluster
+from .uploads import put_all
 
 adapt_caches()
 
@@ -521,7 +522,10 @@ class TideFileSystem(AbstractFileSystem):  # type: ignore[misc]
     ) -> None:
         sources = [lpath] if isinstance(lpath, os.PathLike) else lpath  # as in fsspec
         paths = patterns.copies(LocalFileSystem(), sources, self, rpath, recursive, maxdepth)
-        super().put(*paths, callback=callback, **options)
+        if options or self._intrans:
+            super().put(*paths, callback=callback, **options)
+        else:
+            put_all(self, *paths, callback)
 
 
 def _is_regular(local: IO[bytes]) -> bool:

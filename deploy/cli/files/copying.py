@@ -3,15 +3,20 @@
 import os
 import stat
 import sys
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterable, Iterator, Mapping
 from functools import partial
+from itertools import takewhile
+from operator import ne
 
+from ....client.api.collecting import CollectedFiles, small_contents
 from ....client.api.file_system import FileSystem
+from ....client.api.paths import AnyPath
 from ....client.api.permissions import current_caller
 from ....client.api.pieces import read_pieces, sparse_pieces, write_pieces
 from ....client.api.results import Stat, identity_of
 from ....client.api.stores import STANDARD_INPUT, Status, StorePath, prepare_for_trees, replacing
 from ....client.fuse.st_ino import member_inode_of, st_ino_of
+from ....fs.limits import INLINE_MAX_BYTES
 from ...terminal.exits import Exit, Failure
 from .file_command import FileCommand
 
@@ -31,6 +36,7 @@ class Copier:
         self._keeps_existing = keeps_existing
         self._pending: list[Callable[[], None]] = []
         """A stack in place of recursion, because a tree can be deeper than Python's stack."""
+        self._collected = CollectedFiles()
 
     def copy_all(self, sources: list[StorePath], destination: StorePath) -> None:
         """Copy one source to a new name, or any number into a directory."""
@@ -57,6 +63,7 @@ class Copier:
             while self._pending:
                 with self._command.attempt():
                     self._pending.pop()()
+            self._store_collected(destination)
 
     def _copy(
         self,
@@ -65,12 +72,16 @@ class Copier:
         *,
         is_named: bool = False,
         follows_target: bool = False,
+        is_in_new: bool = False,
     ) -> None:
         """``is_named``: the source is an argument. Of all symbolic links at the destination, only
-        the argument is followed, so that a link from an earlier copy cannot redirect a write."""
+        the argument is followed, so that a link from an earlier copy cannot redirect a write.
+        ``is_in_new``: this run has created the directory of the target."""
         with self._command.about(source):
             found = self._status_of(source)
         is_link = stat.S_ISLNK(found.st_mode)
+        if is_in_new and stat.S_ISREG(found.st_mode) and self._collects(source, found, target):
+            return
         with self._command.about(target):
             old = target.status(follow=follows_target and not is_link)
         if old is not None and _is_same(source, found, target, old):
@@ -125,11 +136,45 @@ class Copier:
                 self._pending.append(partial(self._withdraw, target, lacking))
         self.directories += 1
         self._pending += [
-            partial(self._copy, source.below(name), target.below(name)) for name in names
+            partial(self._copy, source.below(name), target.below(name), is_in_new=old is None)
+            for name in names
         ]
+
+    def _collects(self, source: StorePath, found: Status, target: StorePath) -> bool:
+        """Take a small file that is new in a cluster, to be stored together with others."""
+        if not isinstance(target.store, FileSystem) or found.st_size > INLINE_MAX_BYTES:
+            return False
+        with self._command.about(source), source.store.open(source.path, "rb", 0) as file:
+            data = small_contents(file)
+        if data is not None and self._collected.add(target.path, data, found.st_mode & PERMISSIONS):
+            self._store_collected(target)
+        return data is not None
+
+    def _store_collected(self, target: StorePath) -> None:
+        """Store the collected files in the cluster of ``target``, and report each that fails."""
+        while files := self._collected.files:
+            assert isinstance(target.store, FileSystem)
+            with self._command.attempt():
+                try:
+                    self._collected.store(target.store)
+                except OSError as error:
+                    failed = error.filename if error.filename in files else next(iter(files))
+                    self._count(files, takewhile(partial(ne, failed), files))
+                    with self._command.about(target._replace(path=os.fsdecode(failed))):
+                        raise
+                self._count(files, files)
+
+    def _count(self, files: Mapping[AnyPath, bytes], stored: Iterable[AnyPath]) -> None:
+        progress = self._command.progress
+        for path in stored:
+            progress.begin(os.fsdecode(path), len(files[path]))
+            progress.advance(len(files[path]))
+            progress.end()
+            self._command.successes += 1
 
     def _withdraw(self, directory: StorePath, bits: int) -> None:
         """Remove the permissions that the owner needed to fill a new directory."""
+        self._store_collected(directory)
         with self._command.about(directory):
             mode = stat.S_IMODE(directory.store.stat(directory.path).st_mode)
             directory.store.chmod(directory.path, mode & ~bits)
