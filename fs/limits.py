@@ -568,8 +568,8 @@ PREFETCHED_DIRECTORY_MAX_BYTES = 2 * MIB
 PREFETCHED_LAYOUTS_MAX = 16_384
 """The maximum number of unread files whose chunk locations a client holds."""
 PREFETCHED_WRITE_LEASES_MAX = 2_048
-"""The maximum number of write leases that a client acquires ahead of a program that removes a
-tree."""
+"""The maximum number of write leases that a client acquires ahead of a program that removes or
+changes a tree."""
 PREFETCH_GROWTH = 4
 """A client prefetches at most this many times as much as a program has needed of a tree."""
 PREFETCH_PAUSE_MS = 2_000

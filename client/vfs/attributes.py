@@ -70,6 +70,11 @@ class InodeAttributes:
         return cached.attributes if cached.attributes.kind is Kind.DIRECTORY else None
 
     def setattr(self, inode: int, new: NewAttributes, handle: int | None) -> MaybeAwaitable[Known]:
+        if handle is None and (coming := self._local_changes.before_change_of(inode)) is not None:
+            return then(coming, lambda _: self._set(inode, new))
+        return self._set(inode, new)
+
+    def _set(self, inode: int, new: NewAttributes) -> MaybeAwaitable[Known]:
         request = self._request_for(inode, new)
         if request.atime_ns is not None or request.atime_now:
             self._metadata.atime_updates.drop(inode)

@@ -109,6 +109,7 @@ class FileOperations:
         self._session_locks = core.locks
         self._appender = core.locks.appender
         self._local_changes = core.local_changes
+        self._inline_versions = core.write_leases.inline_versions
         self._changes = core.changes
         self._writer = core.writer
         self._closes = core.closes
@@ -123,11 +124,19 @@ class FileOperations:
         writes = bool(flags & (os.O_ACCMODE | os.O_TRUNC))
         if writes and is_in_snapshot(inode):
             raise TideError(Code.READ_ONLY, "nothing in a snapshot can be changed")
+        if writes and (coming := self._local_changes.before_change_of(inode)) is not None:
+            return then(coming, lambda _: self._open(inode, flags, kill_privileges))
+        return self._open(inode, flags, kill_privileges)
+
+    def _open(self, inode: int, flags: int, kill_privileges: bool) -> MaybeAwaitable[OpenedFile]:
+        writes = bool(flags & (os.O_ACCMODE | os.O_TRUNC))
         if flags & os.O_TRUNC:
             # An error about contents that are being replaced must not fail the new ones.
             self._errors.emptied(inode)
         file = self._open_files.open_leased(inode)
         if file is not None:
+            if file.inline is None and self._inline_versions.get(inode) == file.version:
+                file.inline = True
             return self._contents.open(file, flags, kill_privileges=kill_privileges)
         before = self._attributes.get(inode)
         change = None if before is None else before.attributes.change

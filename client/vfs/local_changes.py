@@ -4,7 +4,7 @@ A write lease on a directory is acquired at the second change in it, and then on
 that no other client uses. After that, further unused directories are acquired before their first
 change, and so is a directory that this mount has just created.
 After a recall, the next change waits for a new write lease: sending it would cause the same recall.
-For the removal of a tree, `removal_leases.py` acquires the leases of many directories.
+For a run of removals or changes in a tree, `leases_ahead.py` acquires the leases of many inodes.
 A file that is locked repeatedly gets a write lease too, so that its locks can be cached.
 An exclusive creation that must wait (`client/cache/claim_rule.py`) acquires no write lease.
 """
@@ -20,7 +20,7 @@ import trio
 
 from ...fs import acl
 from ...fs.errors import TideError
-from ...fs.limits import LEASE_BATCH_MAX, WRITE_LEASE_BACKOFF_MS
+from ...fs.limits import LEASE_BATCH_MAX, PREFETCHED_WRITE_LEASES_MAX, WRITE_LEASE_BACKOFF_MS
 from ...fs.messages.base import Message
 from ...fs.messages.leases import ClaimFree, Nodes
 from ...fs.messages.meta import (
@@ -44,7 +44,7 @@ from ..servers.interface import MetaServers
 from .emulation import Emulation
 from .leases import Leases
 from .metadata import Metadata
-from .prefetch.removal_leases import RemovalLeases
+from .prefetch.leases_ahead import LeasesAhead
 
 REACQUIRE_NS = WRITE_LEASE_BACKOFF_MS * 10**6
 WANTED_MAX = 1_024
@@ -90,11 +90,14 @@ class WriteLeases:
         """The parent and name of the last mkdir that was sent, until the next change of names."""
         self._locked: dict[int, int] = {}
         """By file, the count towards LOCKS_BEFORE_LEASE."""
-        self._removals = RemovalLeases(clock, nursery, metadata, self._acquire_uncontended)
+        self._ahead = LeasesAhead(clock, nursery, metadata, self._acquire_ahead)
+        self.inline_versions: dict[int, int] = {}
+        """By file, a data version that was inline when its write lease was granted. Small writes to
+        it can be buffered without a request for its contents."""
 
     def recalled(self, inode: int) -> None:
         """Record that another client uses an inode."""
-        self._removals.recalled(inode)
+        self._ahead.recalled(inode)
         self._claim_rule.used_elsewhere(inode)
         self._locked.pop(inode, None)
         if inode in self._changed:
@@ -131,7 +134,7 @@ class WriteLeases:
             self._clock.monotonic_ns() < self._uncontended_until_ns and self._meta.is_linked
         )
         if isinstance(request, Unlink | RemoveDirectory):
-            coming = self._removals.before_removal(request, is_uncontended=is_uncontended)
+            coming = self._ahead.before_removal(request, is_uncontended=is_uncontended)
             if coming is not None:
                 return coming
         created = self._created
@@ -141,6 +144,12 @@ class WriteLeases:
             is_uncontended = self._meta.is_linked
         free = self._lacking(request) if is_uncontended else None
         return self._acquire_uncontended(free) if free else None
+
+    def before_change_of(self, inode: int) -> Awaitable[None] | None:
+        """Acquire write leases if a change of an inode continues a run. None: do not wait."""
+        if self._write_back.enabled and self._meta.is_linked:
+            return self._ahead.before_change(inode)
+        return None
 
     def _lacks_lease_on_new(self, directory: int) -> bool:
         return (
@@ -257,6 +266,10 @@ class WriteLeases:
             and not self._attributes.owned(inode)
         )
 
+    def _acquire_ahead(self, inodes: list[int]) -> Awaitable[bool]:
+        self._write_back.lease_granted()
+        return self._acquire_uncontended(inodes)
+
     def _acquire_uncontended(self, inodes: list[int]) -> Awaitable[bool]:
         """Acquire write leases on the inodes that no other client uses. Returns whether there are
         any."""
@@ -274,6 +287,9 @@ class WriteLeases:
                 self._attributes.grant_write_lease(
                     attributes.inode, reply.leased, reply.scopes[at] if reply.scopes else None
                 )
+            if len(self.inline_versions) > 2 * PREFETCHED_WRITE_LEASES_MAX:
+                self.inline_versions.clear()
+            self.inline_versions.update(reply.inline)
             if claimed:
                 self._uncontended_until_ns = self._clock.monotonic_ns() + UNCONTENDED_NS
             return bool(claimed)
@@ -302,6 +318,7 @@ class LocalChanges:
         self._write_leases = write_leases
         self._write_back = write_back
         self.is_new = changes.is_new
+        self.before_change_of = write_leases.before_change_of
 
     def before_deletion(self, directory: int) -> Awaitable[None] | None:
         """Acquire leases on the ancestors of a directory under a write lease, because the trash

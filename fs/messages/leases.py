@@ -90,11 +90,13 @@ class Claim(Request[Claimed]):
 
 
 class Nodes(Message):
-    """Many inodes. ``scopes``: one for each, in the reply to a ``scoped`` ClaimFree."""
+    """Many inodes. ``scopes``: one for each, in the reply to a ``scoped`` ClaimFree.
+    ``inline``: in that reply, (inode, data version) of the files that have inline data."""
 
     attributes: list[Attributes]
     leased: Grant = False
     scopes: list[Scope] = msgspec.field(default_factory=list)
+    inline: list[tuple[int, int]] = msgspec.field(default_factory=list)
 
 
 class Contents(Message):

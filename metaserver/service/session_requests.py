@@ -5,6 +5,7 @@ from __future__ import annotations
 
 import msgspec
 
+from ...fs.attributes import Kind
 from ...fs.errors import Code, TideError
 from ...fs.limits import LEASE_BATCH_MAX, SESSION_SLOTS
 from ...fs.messages import meta, referrals
@@ -203,7 +204,15 @@ class WriteLeaseRequests:
         claimed = self._coherence.grant_free_write_leases(session, inodes, scoped=scoped)
         scopes = [scope_of(self._state.tables, inode) for inode in claimed if scoped]
         attributes = [self._state.attributes(inode) for inode in claimed]
-        return Answer(Nodes(attributes, scopes=scopes))
+        inline = [
+            (found.inode, found.data_version)
+            for found in attributes
+            if scoped
+            and found.kind is Kind.FILE
+            and found.size
+            and self._state.is_inline(found.inode)
+        ]
+        return Answer(Nodes(attributes, scopes=scopes, inline=inline))
 
     def _leasing_session(self, caller: Caller) -> int:
         session = self._sessions.live_session_on(caller.peer)

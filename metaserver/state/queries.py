@@ -149,6 +149,10 @@ class Queries:
         inline = None if found.chunks else self.tables.inline.get(inode)
         return found.attributes(), inline
 
+    def is_inline(self, inode: int) -> bool:
+        """Whether a regular file has no chunk."""
+        return not self.tables.inodes.file(inode).chunks
+
     def extents(self, inode: int, offset: int) -> meta.Extents:
         """The ranges of a file that have stored bytes, from ``offset`` on, in at most
         EXTENT_CHUNKS_MAX chunks."""

@@ -2,14 +2,16 @@
 
 import os
 from collections import Counter
+from contextlib import nullcontext
 from itertools import product
 
 import pytest
 import trio
 from tidefs.client.modlog import write_back
+from tidefs.client.vfs.interface import NewAttributes
 from tidefs.client.vfs.prefetch import contents as content_prefetch
+from tidefs.client.vfs.prefetch import leases_ahead
 from tidefs.client.vfs.prefetch import listings as tree_walks
-from tidefs.client.vfs.prefetch import removal_leases
 from tidefs.fs.attributes import Kind
 from tidefs.fs.errors import Code, TideError
 from tidefs.fs.limits import INLINE_MAX_BYTES, PREFETCH_PAUSE_MS
@@ -297,8 +299,8 @@ def test_a_tree_is_removed_from_the_write_back_log(mode, monkeypatch):
 @pytest.mark.full
 def test_write_leases_stay_within_their_window(monkeypatch):
     monkeypatch.setattr(write_back, "WRITE_BACK_FREE_MIN_BYTES", 0)
-    monkeypatch.setattr(removal_leases, "PREFETCHED_WRITE_LEASES_MAX", 16)
-    monkeypatch.setattr(removal_leases, "FIRST_COUNT", 4)
+    monkeypatch.setattr(leases_ahead, "PREFETCHED_WRITE_LEASES_MAX", 16)
+    monkeypatch.setattr(leases_ahead, "FIRST_COUNT", 4)
 
     async def scene(stage):
         maker = await grow(stage)
@@ -310,5 +312,73 @@ def test_write_leases_stay_within_their_window(monkeypatch):
         await trio.sleep(5)
         assert 0 < sum(map(user.vfs.core.metadata.attributes.owned, later)) <= 16
         assert await find(await stage.mount("c1")) == FILES[30:]
+
+    play(scene)
+
+
+SMALL = [path for path in FILES if path not in LARGE]
+
+
+async def overwrite(user, path):
+    await write(await user.open(path, os.O_WRONLY | os.O_TRUNC), b"new")
+    return b"new", 0o644
+
+
+async def append(user, path):
+    await write(await user.open(path, os.O_WRONLY | os.O_APPEND), b"+")
+    return content(path) + b"+", 0o644
+
+
+async def chmod(user, path):
+    await user.change(path, NewAttributes(mode=0o600))
+    return content(path), 0o600
+
+
+async def state_of(user, path):
+    return await read(user, path), (await user.look(path)).mode
+
+
+@pytest.mark.parametrize("mode", MODES)
+@pytest.mark.parametrize("change", [overwrite, append, chmod])
+def test_a_run_of_changes_is_buffered_and_others_see_each_at_once(change, mode, monkeypatch):
+    monkeypatch.setattr(write_back, "WRITE_BACK_FREE_MIN_BYTES", 0)
+
+    async def scene(stage):
+        maker = await grow(stage)
+        user = await stage.mount("c0", mode)
+        await find(user)
+        wanted = {path: await change(user, path) for path in SMALL[:30]}
+        requests(user)
+        wanted |= {path: await change(user, path) for path in SMALL[30:-2]}
+        found = requests(user)
+        assert mode != "strict" or found.total() < 10, found
+        assert user.vfs.core.metadata.attributes.owned((await user.look(SMALL[-1])).inode)
+        assert {path: await state_of(maker, path) for path in wanted} == wanted
+
+    play(scene)
+
+
+@pytest.mark.parametrize("loss", ["recall", "expiry"])
+def test_a_file_that_was_leased_ahead_as_inline_may_have_grown_since(loss, monkeypatch):
+    monkeypatch.setattr(write_back, "WRITE_BACK_FREE_MIN_BYTES", 0)
+    large = b"x" * 2 * INLINE_MAX_BYTES
+
+    async def scene(stage):
+        maker = await grow(stage)
+        user = await stage.mount("c0")
+        await find(user)
+        for path in SMALL[:30]:
+            await append(user, path)
+        await user.sync_directory(())
+        inode = (await user.look(SMALL[31])).inode
+        assert inode in user.vfs.core.write_leases.inline_versions
+        with stage.kept_back("c0", stage.leader().host) if loss == "expiry" else nullcontext():
+            file = await maker.open(SMALL[31], os.O_WRONLY)
+            await file.write(0, large)
+            await file.truncate(10)
+            await file.close()
+        await append(user, SMALL[31])
+        await user.sync_directory(())
+        assert await read(maker, SMALL[31]) == large[:10] + b"+"
 
     play(scene)

@@ -1,8 +1,9 @@
-"""Acquires write leases ahead of a program that removes a tree.
+"""Acquires write leases ahead of a program that removes or changes the inodes of a tree.
 
-Such a program has removed a directory, and goes on to remove inodes without a write lease. With
-the leases on the rest of the tree, its removals enter the write-back log without a round trip.
-Other clients' reads must recall these leases, so the first such recall ends the acquisition.
+Such a program has removed a directory and goes on to remove inodes without a write lease, or has
+changed RUN_MIN inodes without one. With the leases on the rest of the tree, its changes enter the
+write-back log without a round trip. Other clients' reads must recall these leases, so the first
+such recall ends the acquisition.
 """
 
 from __future__ import annotations
@@ -22,12 +23,16 @@ from ..metadata import Metadata
 from .tree_order import TreeOrder
 
 FIRST_COUNT = 64
-"""The least number of leases in a request for which a removal waits."""
+"""The least number of leases in a request for which a change waits."""
 BATCH_MAX = 256
+RUN_MIN = 8
+"""So many inodes in a row, with no pause and no write lease, make a run of changes."""
+RUN_AFTER_CONTENTION = 128
+"""The same, after leases were refused or recalled."""
 
 
-class RemovalLeases:
-    """Predicts the removals of one mount."""
+class LeasesAhead:
+    """Predicts the removals and changes of one mount."""
 
     def __init__(
         self,
@@ -46,11 +51,52 @@ class RemovalLeases:
         self._window = self._order.window
         self._coming: dict[int, trio.Event] = {}
         self._removes_tree_until_ns = 0
+        self._run_until_ns = 0
+        self._last_changed = 0
+        self._missing_for_run = RUN_MIN
 
     def recalled(self, inode: int) -> None:
         """Stop if another client uses an inode that was leased ahead."""
         if inode in self._window.unused:
-            self._order.stop()
+            self._give_way()
+
+    def _give_way(self) -> None:
+        self._order.stop()
+        self._missing_for_run = RUN_AFTER_CONTENTION
+
+    def before_change(self, inode: int) -> Awaitable[None] | None:
+        """Record a change of an inode, or an open for one. Returns like ``before_removal``."""
+        if inode in self._window.unused:
+            self._hit(inode)
+        elif self._attributes.owned(inode):
+            return None
+        elif inode not in self._coming and self._continues_run(inode):
+            cached = self._attributes.peek(inode)
+            if cached is not None and cached.parent:
+                self._miss(cached.parent, inode)
+        arrived = self._coming.get(inode)
+        return None if arrived is None else arrived.wait()
+
+    def _continues_run(self, inode: int) -> bool:
+        if inode == self._last_changed:
+            return False
+        now_ns = self._clock.monotonic_ns()
+        if now_ns >= self._run_until_ns:
+            self._missing_for_run = RUN_MIN
+        self._run_until_ns = now_ns + PREFETCH_PAUSE_MS * NS_PER_MS
+        self._last_changed = inode
+        self._missing_for_run -= 1
+        return self._missing_for_run <= 0
+
+    def _hit(self, inode: int) -> None:
+        self._run_until_ns = self._clock.monotonic_ns() + PREFETCH_PAUSE_MS * NS_PER_MS
+        self._order.hit(inode)
+        if (space := self._window.space) > 0:
+            self._request([], space)
+
+    def _miss(self, directory: int, inode: int) -> None:
+        if self._order.missed(directory, inode, 1):
+            self._request([inode], max(self._window.space, FIRST_COUNT))
 
     def before_removal(
         self, request: Unlink | RemoveDirectory, *, is_uncontended: bool
@@ -63,15 +109,13 @@ class RemovalLeases:
         if not isinstance(inode, int):
             return None
         if inode in self._window.unused:
-            self._order.hit(inode)
-            if (space := self._window.space) > 0:
-                self._request([], space)
+            self._hit(inode)
         elif is_uncontended and not self._attributes.owned(inode) and inode not in self._coming:
             # The root of the tree is removed last, from a directory that is to remain.
             is_inside = not is_directory or self._attributes.owned(request.parent)
             is_in_tree = is_inside and self._clock.monotonic_ns() < self._removes_tree_until_ns
-            if is_in_tree and self._order.missed(request.parent, inode, 1):
-                self._request([inode], max(self._window.space, FIRST_COUNT))
+            if is_in_tree:
+                self._miss(request.parent, inode)
         arrived = self._coming.get(inode)
         return None if arrived is None else arrived.wait()
 
@@ -92,10 +136,10 @@ class RemovalLeases:
 
     async def _wait(self, inodes: list[int], pending: Awaitable[bool], arrived: trio.Event) -> None:
         has_any = False
-        with suppress(TideError):  # the removals are then sent to the servers
+        with suppress(TideError):  # the changes are then sent to the servers
             has_any = await pending
         if not has_any:
-            self._order.stop()
+            self._give_way()
         for inode in inodes:
             del self._coming[inode]
         arrived.set()
