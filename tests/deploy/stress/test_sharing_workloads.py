@@ -6,11 +6,13 @@ import os
 import sqlite3
 from contextlib import closing, nullcontext
 from functools import partial
+from math import inf
 from pathlib import Path
 
 import pytest
 from msgspec.structs import replace
 from tidefs.deploy.fstest.stress.checkers import appended, locked_counter, shared_register
+from tidefs.deploy.fstest.stress.checkers.costs import Cost, Costs, Harm
 from tidefs.deploy.fstest.stress.checkers.exposure import SESSION_EXPIRY_S, ExposedChange, Exposure
 from tidefs.deploy.fstest.stress.checkers.locked_counter import Increment, check_counter
 from tidefs.deploy.fstest.stress.model import Fault, StressMount, ViolationError, WorkloadStep
@@ -54,6 +56,34 @@ def test_a_register_that_returns_to_an_old_value_is_detected(tmp_path, name, gua
         round_.run(60)
         (round_.top / name).write_bytes(old)
         assert violated(round_.check) == guarantee
+
+
+@pytest.mark.parametrize(
+    ("isolated", "harm", "committed_s", "is_allowed"),
+    [
+        ("m1", Harm.CONFLICT, inf, True),
+        ("m1", Harm.CONFLICT, 15, False),
+        ("m1", Harm.DELAY, inf, False),
+        ("m2", Harm.CONFLICT, inf, False),
+    ],
+)
+def test_only_an_append_that_an_outage_kept_buffered_may_come_late(
+    isolated, harm, committed_s, is_allowed
+):
+    def append(number, mount, at_s, committed_s):
+        change = ExposedChange(StressMount(mount, "", "strict"), at_s, committed_s)
+        change.file = "log"
+        return appended.Append(number, 15, WorkloadStep(mount, "append", at_s, at_s + 1), change)
+
+    outage = Fault("partition", "", 12, 30, isolates=(isolated,), costs=Costs((Cost("log", harm),)))
+    written = [append(1, "m1", 10, committed_s), append(2, "m2", 25, 27)]
+    checker = appended.AppendChecker(written, "strict", Exposure([outage], least=Harm.LOSS))
+    data = appended.record(2, 0) + appended.record(1, 0)
+    file = appended.ReadContents("log", data, WorkloadStep("m2", "read", 40, 41))
+    if is_allowed:
+        assert checker.check(file) == 2
+    else:
+        assert violated(partial(checker.check, file)) == appended.ORDERED
 
 
 @pytest.mark.parametrize(

@@ -3,11 +3,12 @@
 import re
 import zlib
 from collections.abc import Iterable, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from math import inf
 
 from ..model import ViolationError, WorkloadStep
 from . import excused
+from .costs import Harm
 from .exposure import ExposedChange, Exposure
 
 INTACT = "appended records are intact, and appear once"
@@ -71,6 +72,12 @@ class AppendChecker:
     def _may_conflict(self, change: ExposedChange) -> bool:
         return change.mount.mode == "coda" and not self._exposure.is_certain(change)
 
+    def _may_follow(self, change: ExposedChange, later: Append) -> bool:
+        """After an outage, an uncommitted append goes to the new end of a file that another client
+        has changed ("Appends" in docs/spec/locks.md)."""
+        conflicts = replace(self._exposure, least=Harm.CONFLICT).isolations(change)
+        return change.failed or (bool(conflicts) and later.step.began_s < change.committed_s)
+
     def _may_be_lost(self, append: Append) -> bool:
         change = append.change
         if self._exposure.is_retained(change, append.step):
@@ -132,7 +139,7 @@ class AppendChecker:
             effective = append.closed if self._mode in ("nfs", "coda") else append.step
             effective_s = (effective.ended_s if effective else None) or inf
             if effective and newest and effective_s < newest.step.began_s:
-                if not (may_conflict or append.change.failed):
+                if not (may_conflict or self._may_follow(append.change, newest)):
                     steps = [append.step, *([] if effective is append.step else [effective])]
                     raise _reordered(file, steps, append, newest)
                 self._exposure.excuse_loss(file.name, append.change, append.step)
