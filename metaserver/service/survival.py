@@ -1,13 +1,14 @@
 """Computes how many machines the cluster can lose now, whichever they are."""
 
 from collections import Counter
-from collections.abc import Collection, Iterable, Mapping, Sequence
+from collections.abc import Collection, Mapping, Sequence
 from itertools import accumulate
 from typing import NamedTuple
 
 from ...fs.messages.health import Survival
 from ...fs.messages.raft import Configuration
 from ..chunks.placement import Candidate
+from ..steering.voters import losses_leaving
 from .leader import Leader
 from .machines import sites
 from .replica_count import counts_in_use
@@ -91,21 +92,11 @@ def metadata_losses(group: Configuration, working: Collection[int], site: Mappin
     )
 
 
-def losses_leaving(needed: int, server_sites: Iterable[str]) -> int:
-    """How many sites can be lost, the largest first, so that ``needed`` servers are left."""
-    sizes = _sizes(server_sites)
-    return sum(sum(sizes) - lost >= needed for lost in accumulate(sizes))
-
-
 def _sites_of_new_chunk(
     replicas: int, targets: Sequence[Candidate], site: Mapping[int, str]
 ) -> int:
     """Placement separates host names. Machines that share one may be chosen in any way."""
     replicas = min(replicas, len(targets))
-    sizes = _sizes(site[server.server] for server in targets)
+    sizes = sorted(Counter(site[server.server] for server in targets).values(), reverse=True)
     packed = sum(placed < replicas for placed in accumulate(sizes, initial=0))
     return max(packed, min(replicas, len({server.host for server in targets})))
-
-
-def _sizes(server_sites: Iterable[str]) -> list[int]:
-    return sorted(Counter(server_sites).values(), reverse=True)

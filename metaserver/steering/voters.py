@@ -1,27 +1,28 @@
 """Chooses which members vote."""
 
+from __future__ import annotations
+
 from collections import Counter
-from collections.abc import Collection, Mapping, Sequence
-from itertools import combinations
+from collections.abc import Collection, Iterable, Mapping, Sequence
+from itertools import accumulate, combinations
 
 from .observation import Health, Observation
 
 VOTERS_DEFAULT = 3
 
 
+def losses_leaving(needed: int, server_sites: Iterable[str]) -> int:
+    """How many sites can be lost, the largest first, so that ``needed`` servers are left."""
+    sizes = sorted(Counter(server_sites).values(), reverse=True)
+    return sum(sum(sizes) - lost >= needed for lost in accumulate(sizes))
+
+
 def losses_survived(voters: Sequence[int], up: Collection[int], sites: Mapping[int, str]) -> int:
     """How many sites, whichever they are, can fail before the voters lack a majority; -1 if they
     lack it now."""
-    spare_votes = sum(voter in up for voter in voters) - (len(voters) // 2 + 1)
-    if spare_votes < 0:
-        return -1
-    losses = 0
-    for _, votes in Counter(sites[voter] for voter in voters if voter in up).most_common():
-        spare_votes -= votes
-        if spare_votes < 0:
-            break
-        losses += 1
-    return losses
+    majority = len(voters) // 2 + 1
+    working = [sites[voter] for voter in voters if voter in up]
+    return losses_leaving(majority, working) if len(working) >= majority else -1
 
 
 def best_voters(seen: Observation, retiring: Collection[int], *, may_grow: bool) -> list[int]:
