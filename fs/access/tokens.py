@@ -50,7 +50,8 @@ def parse_token(text: str) -> Token:
     if len(data) != SECRET_BYTES + FINGERPRINT_BYTES:
         raise TideError(
             Code.INVALID,
-            f"{text!r} is not a token: copy the whole line that `tidefs access add` prints",
+            f"{text!r} is not a token: copy the whole line that `tidefs access add`, `tidefs up` or"
+            " `tidefs invite` has printed",
         )
     return Token(data[:SECRET_BYTES], data[SECRET_BYTES:])
 
@@ -72,7 +73,9 @@ async def enrol(
     if fingerprint(authority)[:FINGERPRINT_BYTES] != token.fingerprint:
         raise TideError(
             Code.WRONG_CLUSTER,
-            f"this token does not belong to the cluster at {address}: check the address",
+            f"this token does not belong to the cluster at {address}: check the token and the"
+            " address. Tokens also end when the certificate authority is replaced, as by `tidefs"
+            " retire`; `tidefs invite` or `tidefs access add` then prints a new one",
         )
     key = key or new_key()
     request = Enrol(token.secret, public_key_of(key), host)

@@ -137,10 +137,11 @@ def _find(leader: Leader, goal: Goal, name: str) -> Retirement:
     machines = {*recorded, *accesses, *(seat.machine for seat in placed.values())}
     found = {name} & machines or {seat.machine for seat in placed.values() if _is_at(seat, name)}
     if len(found) != 1:
-        cause = f"{name} fits several machines" if found else f"the cluster has no machine {name}"
-        raise TideError(
-            Code.NO_ENTRY, f"{cause}: give one of {', '.join(sorted(found or machines))}"
-        )
+        names = ", ".join(sorted(found or machines))
+        if found:
+            raise TideError(Code.NO_ENTRY, f"{name} fits several machines: give one of {names}")
+        absent = f"{name} is retired already, or was never in the cluster"
+        raise TideError(Code.NO_ENTRY, f"{absent}, whose machines are {names}")
     (machine,) = found
     if machine in recorded:
         return recorded[machine]

@@ -284,8 +284,9 @@ class Renewals:
         why = "has another key for it" if is_open else "has replaced its certificate authority"
         raise TideError(
             Code.ACCESS_DENIED,
-            f"the cluster does not know the key of this {role}, and {why}. On a machine with a"
-            f" metaserver, run `tidefs access readmit SOURCE {code}`",
+            f"the cluster does not know the key of this {role}, and {why}. If this machine was"
+            " retired, stop its servers with `tidefs down`, and delete its cluster directory. If"
+            f" not, on a machine with a metaserver, run `tidefs access readmit SOURCE {code}`",
         )
 
     def _may_learn(self, principal: Principal) -> bool:

@@ -73,6 +73,8 @@ def test_the_founder_is_retired_under_load(hosts):
     assert (files.errors, files.wrong, files.lost(point)) == ([], [], [])
     wait_healthy(beta, 3)
     assert roles(beta, gamma, delta) == ["voter"] * 3
+    said = alpha.run("status DIR", check=False).stdout
+    assert ("this machine was retired" in said, "tidefs up" in said) == (True, False), said
     assert alpha.run("up DIR", check=False).returncode == Exit.FOREIGN
     assert alpha.run("access list", stolen.parent, check=False).returncode != 0
     assert laptop.reads(token.partition("@")[2])
@@ -86,10 +88,13 @@ def test_a_dead_machine_is_retired_after_a_new_installation(named_hosts):
     assert (
         "is a spare" in beta.run(f"join {invitation_in(gamma.run('invite DIR').stdout)} DIR").stdout
     )
+    assert "tidefs join" not in gamma.run("status DIR", check=False).stdout
     assert "beta is retired" in gamma.run("retire DIR beta --yes").stdout
     wait_healthy(gamma, 3)
     again = gamma.run("retire DIR beta --yes", check=False)
-    assert "give one of alpha, beta-2, gamma" in again.stderr
+    assert again.returncode == 1
+    assert again.stderr.startswith("tidefs: beta is retired already")
+    assert again.stderr.endswith("machines are alpha, beta-2, gamma\n")
     try:
         assert beta.run("up", old, check=False).returncode != 0
         assert beta.run("volume list", old, check=False).returncode != 0

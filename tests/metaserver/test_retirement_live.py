@@ -88,7 +88,7 @@ async def test_a_voter_without_a_successor_and_an_unknown_machine_are_refused(tm
     assert "no other machine has a spare" in said
     assert "`tidefs invite" in said
     said = await refusal(group.ask_leader, RetireMachine("m9"), Code.NO_ENTRY)
-    assert said.endswith("give one of m1, m2, m3")
+    assert said.endswith("machines are m1, m2, m3")
     assert await group.settled() == ([1, 2, 3], [])
 
 

@@ -112,7 +112,13 @@ def _enrol(
     except TideError as error:
         if error.code is Code.INVALID:
             raise Failure(Exit.USAGE, error.detail) from None
-        raise failure_of(error) from None
+        failure = failure_of(error)
+        if failure.exit_code == Exit.UNREACHABLE:
+            failure.message += (
+                ": check the address and the firewalls. If that machine is down, `tidefs invite` on"
+                " another machine, or `tidefs access add`, prints a line with all addresses"
+            )
+        raise failure from None
 
 
 def _own_address(address: str) -> str:

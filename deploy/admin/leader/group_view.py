@@ -334,7 +334,7 @@ def no_leader_error(view: GroupView) -> TideError:
         return TideError(
             Code.NOT_LEADER, "no metaserver leads at the moment, although enough are up"
         )
-    causes = "".join(f"; {member.why}" for member in view.unreached())
+    causes = "".join(dict.fromkeys(f"; {member.why}" for member in view.unreached()))
     return TideError(
         Code.NOT_LEADER,
         f"no metaserver can lead: {len(voters & up)} of {len(voters)} answer, and a majority is"

@@ -266,6 +266,9 @@ def add_local(
             troubles += [structs.replace(alert, servers=(member.server,))] if alert else []
         members.append(replace(server, state=state))
     report.servers = [*members, *known.values()]
+    if cluster.retired() == list(cluster.file.members):  # nothing else here concerns it any more
+        report.alerts = [from_sentence("NO_ACCESS", ERROR, cluster.retired_message())]
+        return
     report.alerts = with_local_outages(report.alerts, troubles, cluster)
     try:
         cluster.check_address()

@@ -111,7 +111,7 @@ def wait_retired(target: Target, machine: RetiringMachine) -> list[str]:
         ]
     done = [f"{name} is retired"]
     if machine.is_up:
-        done.append("its servers have exited, and you can delete its cluster directory")
+        done.append("its servers have exited: unmount there, and delete its cluster directory")
     if machine.has_key:
         done.append(
             f"metadata backups have the old authority: run `tidefs backup create {source} FILE`"

@@ -262,7 +262,8 @@ def prepare(target: Target, cluster: Cluster) -> list[str]:
 def describe_new(target: Target, cluster: Cluster, member: Member) -> str:
     """Say whether a new metaserver votes, and else when it will."""
     where = cluster.addresses(member)[-1].removeprefix("tcp:")
-    voters = configuration_of(wait_leader(target)).voters
+    view = wait_leader(target)
+    voters = configuration_of(view).voters
     if member.server in voters:
         return f"its metaserver at {where} is one of {count(len(voters), 'voter')}"
     spare = f"its metaserver at {where} is a spare"
@@ -270,6 +271,11 @@ def describe_new(target: Target, cluster: Cluster, member: Member) -> str:
         return (
             f"{spare}, and waits to replace the lost one:"
             f"\n  tidefs cluster replace {shell_word(cluster.directory)} {member.name}"
+        )
+    if not view.up().issuperset(voters):
+        return (
+            f"{spare}, and a voter is down. To replace its machine now (see `tidefs status`):"
+            f"\n  tidefs retire {shell_word(cluster.directory)} MACHINE"
         )
     return f"{spare}: it has all metadata, and gets a vote when the cluster needs one"
 

@@ -2,11 +2,13 @@
 
 import click
 
-from ....fs.messages.steering import RetireMachine
+from ....fs.errors import Code, TideError
+from ....fs.messages.steering import RetireMachine, RetiringMachine
 from ...admin.leader.leader_client import call_leader
 from ...admin.leader.target import Target
 from ...admin.servers.machines import consequences, wait_retired
 from ...terminal.console import confirm
+from ...terminal.exits import Exit, Failure
 from .common import print_lines, source_argument, yes_option
 
 
@@ -30,10 +32,19 @@ def retire(source: str, machine: str, undo: bool, yes: bool) -> None:
     """
     target = Target(source)
     if undo:
-        name = call_leader(target, RetireMachine(machine, undo=True)).machine
+        name = _ask(target, RetireMachine(machine, undo=True)).machine
         click.echo(f"{name} stays in the cluster")
         return
-    found = call_leader(target, RetireMachine(machine, check_only=True))
+    found = _ask(target, RetireMachine(machine, check_only=True))
     confirm(list(consequences(found)), yes=yes)
     call_leader(target, RetireMachine(found.machine))
     print_lines(wait_retired(target, found))
+
+
+def _ask(target: Target, request: RetireMachine) -> RetiringMachine:
+    try:
+        return call_leader(target, request)
+    except TideError as error:
+        if error.code is Code.NO_ENTRY:
+            raise Failure(Exit.FAILURE, error.detail) from None
+        raise
