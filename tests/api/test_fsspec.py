@@ -523,7 +523,7 @@ def test_volumes_tokens_and_an_outage(make_cluster, tmp_path, monkeypatch):
     cluster = make_cluster()
     cluster.call("volume", "create", cluster.directory, "data")
     cluster.call("access", "enable", cluster.directory, "--address", "127.0.0.1")
-    said = cluster.call("access", "add", cluster.directory, "notebook").stdout
+    said = cluster.call("access", "add", cluster.directory, "notebook", "--trusted").stdout
     token, address = re.search(r"tidefs mount (\w+)@", said)[1], address_of(cluster)
     with fsspec.open(f"tidefs://{token}@{address}/file", "wb", volume="data") as file:
         file.write(b"data")

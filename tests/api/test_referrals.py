@@ -279,7 +279,7 @@ def test_a_referral_grants_nothing(make_cluster, tmp_path, monkeypatch, fsspec_i
         said = cluster.call("access", "add", cluster.directory, "notebook", *limits).stdout
         return tidefs.connect(re.search(r"tidefs mount (\S+)", said)[1], connect_timeout=2)
 
-    with enrol(home) as fs:
+    with enrol(home, "--trusted") as fs:
         with pytest.raises(PermissionError, match="tidefs access add"):
             fs.exists("open/file")
         with pytest.warns(RuntimeWarning, match="is omitted"):

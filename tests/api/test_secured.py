@@ -73,7 +73,7 @@ def test_a_second_token_changes_no_connection_and_no_pickle(invite, secured, fs,
         with pytest.raises(PermissionError, match="unlimited access"):
             cluster.list_locks("/file")
 
-        tidefs.connect(invite("second")).close()
+        tidefs.connect(invite("second", "--trusted")).close()
         for pickled in pickles:
             with pytest.raises(PermissionError, match="another directory"):
                 pickle.loads(pickled).exists("/")

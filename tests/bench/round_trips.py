@@ -43,7 +43,7 @@ def measure(asked: argparse.Namespace) -> Iterator[tuple[str, dict[str, Any]]]:
     ):
         sizes = ("--metaservers", 1, "--chunkservers", asked.replicas, "--replicas", asked.replicas)
         office.tidefs("up", "fs", *sizes, "--address", ADDRESSES["near"])
-        added = office.tidefs("access", "add", "fs", "laptop").stdout
+        added = office.tidefs("access", "add", "fs", "laptop", "--trusted").stdout
         source = re.findall(rf"\S+@{ADDRESSES['near']}\S*", added)[0]
         for machine in office, laptop:
             machine.user("mkdir", "m")

@@ -82,7 +82,7 @@ class Site:
         for point in (self.office, self.laptop):
             point.mkdir()
         self.there(TIDEFS, "mount", cluster, self.office)
-        limits = ("--user", "root") if limited else ()
+        limits = ("--user", "root") if limited else ("--trusted",)
         added = self.there(TIDEFS, "access", "add", cluster, "laptop", *limits)
         self._token = re.findall(rf"\S+@{SERVER}\S*", added)[0]
         self.mount()

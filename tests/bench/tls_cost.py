@@ -64,7 +64,7 @@ def main() -> None:
     options = parser.parse_args()
     sizes, rounds = (QUICK, 1) if options.quick else (Sizes(), options.rounds)
     with temporary_cluster() as plain, temporary_cluster() as closed:
-        said = closed.call("access", "add", closed.directory, "laptop").stdout
+        said = closed.call("access", "add", closed.directory, "laptop", "--trusted").stdout
         found = re.search(r"tidefs mount (\S+@\S+)", said)
         assert found, said
         laptops = [Laptop(plain, str(plain.directory)), Laptop(closed, found[1])]

@@ -44,7 +44,7 @@ def test_a_laptop_is_enrolled_works_and_is_revoked(machines, wait_until):
     address = server.net.address("server")
     server.tidefs("access", "enable", cluster, "--address", address)
     assert (here / "before").read_text() == "open"
-    said = server.tidefs("access", "add", cluster, "laptop").stdout
+    said = server.tidefs("access", "add", cluster, "laptop", "--trusted").stdout
     source = re.search(r"tidefs mount (\S+) MOUNTPOINT", said)[1]
     token, _, plain = source.partition("@")
 

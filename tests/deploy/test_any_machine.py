@@ -88,7 +88,7 @@ def test_each_machine_describes_and_administers_the_whole_cluster(hosts, first, 
     for host in (alpha, delta):
         for command in commands:
             host.run(command)
-    assert alpha.run("access add DIR laptop").stdout.count("10.77.0.") == 6
+    assert alpha.run("access add DIR laptop --trusted").stdout.count("10.77.0.") == 6
     assert "alpha:meta-1 does not answer" in delta.run("cluster status DIR", check=False).stdout
     alpha.run("up DIR")
     delta.run("fsck DIR")
@@ -107,7 +107,7 @@ def test_each_machine_describes_and_administers_the_whole_cluster(hosts, first, 
 
 def test_the_status_of_an_offline_mount_begins_with_its_state(hosts, first, wait_until):
     laptop = hosts[-1]
-    token = re.search(r"mount (\S+) ", first.run("access add DIR laptop").stdout)[1]
+    token = re.search(r"mount (\S+) ", first.run("access add DIR laptop --trusted").stdout)[1]
     point = laptop.directory / "files"
     point.mkdir()
     laptop.run(f"mount --mode coda {token}", point)
@@ -130,7 +130,7 @@ def test_the_status_of_an_offline_mount_begins_with_its_state(hosts, first, wait
 
 def test_lost_disks_are_replaced_until_no_original_member_is_left(hosts, first, wait_until):
     alpha, beta, gamma, delta, laptop = hosts
-    token = re.search(r"mount (\S+) ", alpha.run("access add DIR laptop").stdout)[1]
+    token = re.search(r"mount (\S+) ", alpha.run("access add DIR laptop --trusted").stdout)[1]
     original = token.partition("@")[2]
     delta.join(alpha, "--chunkserver")
     grow(alpha, beta, gamma)
@@ -228,7 +228,9 @@ def test_addresses_change(hosts, first, wait_until):
         host.run("up DIR", check=False)
     wait_until(lambda: alpha.all_work(6))
     assert "10.77." not in alpha.run("status DIR", check=False).stdout
-    assert laptop.reads(re.search(r"mount (\S+) ", beta.run("access add DIR laptop").stdout)[1])
+    assert laptop.reads(
+        re.search(r"mount (\S+) ", beta.run("access add DIR laptop --trusted").stdout)[1]
+    )
 
 
 def test_running_servers_that_lost_their_address_are_reported(hosts, first, wait_until):

@@ -70,7 +70,7 @@ def test_root_is_admitted_and_another_user_needs_a_token():
         assert set(found.stdout.split()) <= {"fs/cluster.toml", "fs/keep"}
         assert not machine.root(*OTHER_USER, "find", "fs", "-writable", check=False).stdout
 
-        said = machine.user(*TIDEFS, "access", "add", "fs", "other").stdout
+        said = machine.user(*TIDEFS, "access", "add", "fs", "other", "--trusted").stdout
         assert machine.root(
             *other, "ls", f"tidefs://{re.search(r'[a-z2-7]{40}@[0-9.:]+', said)[0]}/"
         )

@@ -40,7 +40,9 @@ class Site:
         alpha.supervise()
         self.add(alpha, [self.join(server, alpha) for server in others])
         wait_until(lambda: self.status(alpha)["replicas"] == 3)
-        token = found(r"tidefs mount (\S+) ", others[0].command("access", "add", "DIR", "laptop"))
+        token = found(
+            r"tidefs mount (\S+) ", others[0].command("access", "add", "DIR", "laptop", "--trusted")
+        )
         self.files.mkdir()
         self.laptop.tidefs("mount", token, self.files)
         self.work.start(self.files)

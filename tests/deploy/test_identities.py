@@ -46,7 +46,7 @@ def source(processes, stage, monkeypatch, wait_until):
 @pytest.mark.mount
 def test_a_laptop_is_enrolled_while_a_metaserver_is_down(source, stage):
     assert "enrolled machines" in call("status", source).stdout
-    token = re.search(r"(\w+)@", call("access", "add", source, "laptop").stdout)[1]
+    token = re.search(r"(\w+)@", call("access", "add", source, "laptop", "--trusted").stdout)[1]
     laptop, (down,) = Laptop(stage, "laptop"), free_ports(1)
     laptop.mount(None, f"{token}@127.0.0.1:{down},{source}")
     (laptop.point / "file").write_text("bytes" * 100_000)

@@ -58,7 +58,7 @@ def test_machines_join_mount_and_change_their_address(machines):
 
     point, data = laptop.directory / "files", os.urandom(300_000)
     point.mkdir()
-    added = alpha.tidefs("access", "add", tide, "laptop")
+    added = alpha.tidefs("access", "add", tide, "laptop", "--trusted")
     assert f"tidefs mount '{SOURCE}' " in added.stdout, "a shell takes brackets for a pattern"
     laptop.tidefs("mount", pasted("mount", added), point)
     (point / "data").write_bytes(data)
@@ -94,7 +94,7 @@ def test_a_running_cluster_gets_an_address_and_the_default_ports(machines):
     assert (refused.returncode, "link-local" in refused.stderr) == (Exit.USAGE, True)
     alpha.tidefs("access", "enable", tide, "--address", "fd00::1")
     assert ports(tide) == [FIRST_PORT, FIRST_PORT + 1]
-    source = pasted("mount", alpha.tidefs("access", "add", tide, "laptop"))
+    source = pasted("mount", alpha.tidefs("access", "add", tide, "laptop", "--trusted"))
     (laptop.directory / "data").write_bytes(os.urandom(300_000))
     laptop.tidefs("cp", laptop.directory / "data", f"tidefs://{source}/data")
     assert "data" in alpha.tidefs("ls", "--cluster", tide, "/").stdout

@@ -136,7 +136,7 @@ def test_a_removed_machine_cannot_return_with_its_invitation(embedded, invitatio
 def test_tokens_for_servers_and_for_mounts_are_not_exchangeable(embedded, invitation, stage):
     (point := stage / "mnt").mkdir()
     refused(Exit.USAGE, "is for `tidefs join`", "mount", invitation, point)
-    said = call("access", "add", embedded.directory, "laptop").stdout
+    said = call("access", "add", embedded.directory, "laptop", "--trusted").stdout
     token = next(word for word in said.split() if "@" in word)
     refused(Exit.USAGE, "is for `tidefs mount`", "join", token, stage / "beta")
     call("mount", token, point)

@@ -33,7 +33,7 @@ def test_a_distant_machine_enrols_and_works(round_trip_ms):
     ):
         address = ADDRESSES["near"]
         office.tidefs("up", "fs", "--metaservers", 1, "--chunkservers", 1, "--address", address)
-        added = office.tidefs("access", "add", "fs", "laptop").stdout
+        added = office.tidefs("access", "add", "fs", "laptop", "--trusted").stdout
         invitation = re.search(rf"\S+@({address}\S*)", added)
         source = invitation[1]
 

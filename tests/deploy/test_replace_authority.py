@@ -44,7 +44,7 @@ def authority_in(directory):
     return Authority(*((directory / f"authority.{end}").read_bytes() for end in ("pem", "key")))
 
 
-def let_in(cluster, name, *options, limits=(), release=None):
+def let_in(cluster, name, *options, limits=("--trusted",), release=None):
     """Enrol and mount a machine; return the machine and the SOURCE for its later mounts."""
     laptop = Laptop(cluster.directory.parent, name)
     said = cluster.call("access", "add", cluster.directory, name, *limits).stdout
@@ -139,7 +139,8 @@ def test_everything_is_renewed_while_files_are_written(embedded):
     local = embedded.mount()
     laptop, _ = let_in(embedded, "laptop")
     unused = re.search(
-        r"mount (\S+)", embedded.call("access", "add", embedded.directory, "guest").stdout
+        r"mount (\S+)",
+        embedded.call("access", "add", embedded.directory, "guest", "--trusted").stdout,
     )
     retired = Retired(embedded, [identity_of(laptop).read().own().principal.number])
     stage = embedded.directory.parent
@@ -222,7 +223,7 @@ def test_an_offline_laptop_is_reported_and_catches_up_with_its_work(embedded):
     wait_until(lambda: re.search("authority waits for laptop:", status_of(embedded)))
     assert trio.run(retired.accepted) == {(CHUNKSERVER, CLIENT)}
     assert trio.run(retired.renewals) == {Code.ACCESS_DENIED}
-    refused = embedded.call("access", "add", embedded.directory, "other", check=False)
+    refused = embedded.call("access", "add", embedded.directory, "other", "--trusted", check=False)
     assert "is being replaced" in refused.stderr
 
     # The leader and the chunkserver stay down, and miss two replacements.
@@ -260,7 +261,9 @@ def test_an_identity_that_missed_the_last_steps_catches_up(embedded, monkeypatch
 
 def test_a_list_that_changes_during_the_question_is_shown_again(embedded, monkeypatch):
     embedded.up("--address", "127.0.0.1")
-    answers = iter([lambda: call("access", "add", embedded.directory, "late"), lambda: None])
+    answers = iter(
+        [lambda: call("access", "add", embedded.directory, "late", "--trusted"), lambda: None]
+    )
     monkeypatch.setattr(
         "tidefs.deploy.cli.commands.access.confirm", lambda *_, **__: next(answers)()
     )
@@ -341,7 +344,7 @@ def test_servers_with_configuration_files_are_renewed(stage, monkeypatch):
         # that the cluster does not know yet.
         wait_until(lambda: call("status", meta, check=False).returncode == 0)
         assert "3 identities are renewed" in replace(meta)
-        call("access", "add", meta, "laptop")
+        call("access", "add", meta, "laptop", "--trusted")
     finally:
         for server in servers:
             server.terminate()

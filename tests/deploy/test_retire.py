@@ -48,7 +48,7 @@ def test_the_founder_is_retired_under_load(hosts):
     alpha, beta, gamma, delta, laptop = hosts
     build(alpha, beta, gamma)
     assert beta.status()["replicas"] == 3
-    token = re.search(r"mount (\S+) ", alpha.run("access add DIR laptop").stdout)[1]
+    token = re.search(r"mount (\S+) ", alpha.run("access add DIR laptop --trusted").stdout)[1]
     assert laptop.reads(token)
     refused = beta.run("retire DIR 127.0.0.1 --yes", check=False)
     assert (refused.returncode, "join another machine" in refused.stderr) == (Exit.FAILURE, True)

@@ -148,7 +148,9 @@ def test_a_dead_machine_is_replaced_beside_programs(machines, tmp_path):
 def test_the_leader_is_retired_beside_programs_on_a_laptop(machines, tmp_path):
     alpha, beta, gamma, delta, laptop = machines
     invitation = create(alpha, beta, gamma)
-    token = found(r"tidefs mount (\S+) ", alpha.command("access", "add", "DIR", "laptop"))
+    token = found(
+        r"tidefs mount (\S+) ", alpha.command("access", "add", "DIR", "laptop", "--trusted")
+    )
     with busy(mount(laptop, token), tmp_path) as programs:
         delta.command("join", invitation, "DIR")
         programs.advance()

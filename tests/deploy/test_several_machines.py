@@ -53,7 +53,7 @@ def test_machines_join_and_a_client_works_until_revoked(machines, wait_until):
     # The founding machine is not needed: the others can lead and enrol, and store all data.
     source = found(
         r"tidefs mount (\S+) MOUNT",
-        beta.tidefs("access", "add", beta.directory / "tide", "laptop").stdout,
+        beta.tidefs("access", "add", beta.directory / "tide", "laptop", "--trusted").stdout,
     )
     there = laptop.directory / "files"
     there.mkdir()

@@ -40,7 +40,7 @@ def servers(guest, stage):
     file.write_text(re.sub(r"port = \d+", "port = 7000", file.read_text(), count=1))
     cluster.up()
     for run in guest.root, guest.ann:
-        said = cluster.call("access", "add", cluster.directory, run.__name__).stdout
+        said = cluster.call("access", "add", cluster.directory, run.__name__, "--trusted").stdout
         invitation = re.search(r"\w+@[\d.:]+", said)[0]
         run(python(f"import tidefs; tidefs.connect({invitation!r}).close()"))
     with tidefs.connect(cluster.directory) as fs:

@@ -131,7 +131,7 @@ def fs(plane, stage):
     cluster = LiveCluster(stage / "cluster")
     cluster.up("--chunkservers", 1, "--address", HOST)
     cluster.call("volume", "create", cluster.directory, "home", "--at", "/home")
-    said = cluster.call("access", "add", cluster.directory, "driver").stdout
+    said = cluster.call("access", "add", cluster.directory, "driver", "--trusted").stdout
     invitation = re.search(r"\w+@([\d.:]+)", said)
     with tidefs.connect(invitation[0]) as fs:
         identity = keyring_directory() / cluster.status()["cluster"]

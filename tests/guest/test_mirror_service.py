@@ -26,7 +26,7 @@ def test_the_service_survives_an_outage_and_a_power_cut_and_ends_at_a_promotion(
 ):
     standby = LiveCluster(stage / "standby")
     standby.up("--chunkservers", 1, "--address", HOST)
-    said = standby.call("access", "add", standby.directory, "guest").stdout
+    said = standby.call("access", "add", standby.directory, "guest", "--trusted").stdout
     invitation = re.search(r"\w+@[\d.:]+", said)[0]
     target = invitation.partition("@")[2]
 

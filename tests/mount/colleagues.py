@@ -24,7 +24,7 @@ class Colleagues:
         for machine in (office, laptop):
             machine.user("mkdir", "files")
         office.tidefs("mount", "fs", "files")
-        added = office.tidefs("access", "add", "fs", "laptop").stdout
+        added = office.tidefs("access", "add", "fs", "laptop", "--trusted").stdout
         invitation = re.search(rf"\S+@{address}\S*", added)[0]
         self.source = invitation.rpartition("@")[2]
         laptop.tidefs("mount", invitation, "files", *options)

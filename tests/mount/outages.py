@@ -40,7 +40,7 @@ class Office:
         self.server.tidefs("down", directory)
         set_session_lease(directory, f"{LEASE_S}s")
         self.server.tidefs("up", directory)
-        said = self.server.tidefs("access", "add", directory, "laptop").stdout
+        said = self.server.tidefs("access", "add", directory, "laptop", "--trusted").stdout
         source = re.search(r"tidefs mount (\S+) MOUNTPOINT", said)[1]
         self.points, self.other = {mode: laptop.directory / mode for mode in MODES}, top / "other"
         for mode, point in self.points.items():

@@ -87,7 +87,7 @@ def site(round_trip_ms):
             machine.user("mkdir", "m")
         office.tidefs("mount", "fs", "m")
         shell(office, f"seq {OLD_LINES} >m/log; echo old >m/theirs")
-        added = office.tidefs("access", "add", "fs", "laptop").stdout
+        added = office.tidefs("access", "add", "fs", "laptop", "--trusted").stdout
         laptop.tidefs("mount", "--mode", "coda", re.search(rf"\S+@{address}\S*", added)[0], "m")
         yield office, laptop, link
         for path in laptop.directory.glob("[!m]*/**/*.log"):

@@ -17,7 +17,7 @@ def test_a_save_by_rename(stage):
     cluster.up("--chunkservers", 2, "--replicas", 2, "--address", "127.0.0.1")
     writer, reader = Laptop(stage, "writer"), Laptop(stage, "reader")
     for laptop in (writer, reader):
-        said = cluster.call("access", "add", cluster.directory, laptop.name).stdout
+        said = cluster.call("access", "add", cluster.directory, laptop.name, "--trusted").stdout
         laptop.mount(None, re.search(r"tidefs mount (\S+)", said)[1], "--mode", "coda")
     content = random.Random(1).randbytes(12 * MIB)
     for version in (content, content[:MIB] + b"inserted" + content[MIB:]):

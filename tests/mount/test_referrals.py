@@ -259,10 +259,10 @@ def test_access_follows_enrolment_and_revocation(stage, monkeypatch):
         wait_until(lambda: "tidefs access add" in trouble_of(point))
 
     (point := stage / "mnt").mkdir()
-    home.call("mount", token(home, "laptop"), point)
+    home.call("mount", token(home, "laptop", "--trusted"), point)
     check_refused()
     assert trouble_of(point) in home.call("status", point, "--json", check=False).stdout
-    home.call("ls", f"tidefs://{token(member, 'writer')}/")
+    home.call("ls", f"tidefs://{token(member, 'writer', '--trusted')}/")
     with (point / "far/file").open("wb", buffering=0) as file:
         file.write(LARGE)
         os.fsync(file)

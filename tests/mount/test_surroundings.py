@@ -74,7 +74,7 @@ def test_a_mount_covers_the_keyring_and_the_installation(machine):
     covered = *settings, f"PYTHONPATH={home}/site:{home}/packages", python, "-SPm", "tidefs.deploy"
     outside = *settings, *TIDEFS
     machine.tidefs("up", "cluster", "--chunkservers=1", "--replicas=1", by=machine.root)
-    said = machine.tidefs("access", "add", "cluster", "ann", by=machine.root).stdout
+    said = machine.tidefs("access", "add", "cluster", "ann", "--trusted", by=machine.root).stdout
     token = next(word for word in said.split() if "@" in word)
     machine.root("chmod", "-R", "go=", "cluster")
 

@@ -617,6 +617,6 @@ def test_a_takeover_retains_the_access_of_the_mount(embedded, case):
         code, text = mounted.refusal()
         assert (code, "credentials" in text) == (Exit.MISSING_PREREQUISITE, True)
         if case == "current":
-            process, _ = mounted.start("--takeover", source=invitation("bob"))
+            process, _ = mounted.start("--takeover", source=invitation("bob", "--trusted"))
             assert process.wait() == Exit.USAGE
         mounted.take_over(source=source.partition("@")[2])

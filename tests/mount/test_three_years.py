@@ -58,7 +58,7 @@ def test_a_month_passes_at_each_of_36_restarts(stage, set_month, wait_until):
     cluster.call("access", "enable", directory, "--address", "127.0.0.1")
     steady, absent = Laptop(stage, "steady"), Laptop(stage, "absent")
     for laptop in steady, absent:
-        said = cluster.call("access", "add", directory, laptop.name).stdout
+        said = cluster.call("access", "add", directory, laptop.name, "--trusted").stdout
         invitation = re.search(r"tidefs mount (\S+) MOUNTPOINT", said)[1]
         laptop.mount(None, invitation)
     cluster.umount(absent.point)

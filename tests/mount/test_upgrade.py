@@ -113,7 +113,7 @@ def test_an_upgraded_cluster_is_secured_at_its_first_start(old, new, stage, wait
     old.down()
     new.up()
     rounds = work(here := new.mount(), "here")
-    said = new.call("access", "add", new.directory, laptop.name).stdout
+    said = new.call("access", "add", new.directory, laptop.name, "--trusted").stdout
     laptop.mount(None, re.search(r"tidefs mount (\S+) MOUNTPOINT", said)[1])
     assert busy.all_is_there(laptop.point, "here", rounds)
     (here / "unread").write_bytes(busy.content("here", 1))

@@ -129,4 +129,4 @@ def check_active(site: MirrorSite, volume: Volume) -> None:
 
 def access_note(contact: Contact) -> str:
     """What clients need in order to follow a referral."""
-    return f"Clients need access to that cluster: {granting(contact)} grants it"
+    return f"Clients need access to that cluster: {granting(contact, '--user', 'USER')} grants it"

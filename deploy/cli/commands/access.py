@@ -178,7 +178,7 @@ def enable(directory: Path, address: str) -> None:
         restart(Target(str(directory)), outdated)
     click.echo(f"{directory}: only its owner and enrolled machines can connect")
     if wanted:
-        click.echo(f"enrol a machine:  tidefs access add {shell_word(directory)} NAME")
+        click.echo(f"enrol a machine:  tidefs access add {shell_word(directory)} NAME --user USER")
     else:
         click.echo(
             f"make it reachable from other machines:  tidefs access enable {shell_word(directory)}"
@@ -203,7 +203,7 @@ def issue(directory: Path, configs: tuple[str, ...]) -> None:
     click.echo(
         'copy each directory to its server, add identity = "DIRECTORY" at the top of the'
         f" configuration file, and start the server\nkeep {directory} secret: its key can"
-        " authorise any machine\nenrol a machine:  tidefs access add HOST:PORT NAME"
+        " authorise any machine\nenrol a machine:  tidefs access add HOST:PORT NAME --user USER"
     )
 
 

@@ -254,7 +254,7 @@ def _print_summary(cluster: Cluster, started: Started) -> None:
             echo(cluster.joining_message(member))
     click.echo(f"mount it:  tidefs mount {shell_word(cluster.directory)} MOUNTPOINT")
     if cluster.file.address:
-        click.echo(f"share it:  tidefs access add {shell_word(cluster.directory)} NAME")
+        click.echo(f"share it:  tidefs access add {shell_word(cluster.directory)} NAME --user USER")
     click.echo(f"stop it:   tidefs down {shell_word(cluster.directory)}")
 
 

@@ -29,6 +29,7 @@ HARMLESS_COMMANDS = {
         mirror status: --json
         mirror verify:
         access list:
+        user list: --json
         cluster status: --json --verify
         chunkserver list: --json
         disk list: --json
@@ -66,8 +67,8 @@ HARMLESS_COMMANDS = {
         backup run: --exclude
     """,
     "starts or stops processes; data and unsent changes stay, and no --format erases a disk": """
-        mount: --mode --volume --snapshot -o --takeover --foreground --ready-descriptor --root
-            --location --unless-told --access-log --listed-as --trace-path
+        mount: --mode --volume --path --snapshot -o --takeover --foreground --ready-descriptor
+            --root --location --unless-told --access-log --listed-as --trace-path
         umount: --lazy
         disconnect: --weak --json
         reconnect: --plan --json
@@ -87,7 +88,10 @@ HARMLESS_COMMANDS = {
         pod metaserver: --secret --address --claim --config --settings --no-format
     """,
     "changes who may reach or change data, or its path, but deletes none": """
-        access add: --for --volume --path --read-only --user
+        access add: --user --shared --trusted --for --volume --path --read-only
+        access set: --user --shared --trusted --for --volume --path --read-only
+        user add: --groups --id
+        user set: --groups
         access enable: --address
         access issue:
         access readmit:
@@ -158,6 +162,9 @@ ASKING_COMMANDS = {
         ("--keep",),
         "--every --volume --exclude --bandwidth --overwrite",
         "deploy/admin/mirror/test_commands.py::test_a_lower_keep_asks_before_it_deletes_snapshots",
+    ),
+    "user remove": Asking(
+        test="deploy/cli/test_access.py::test_removing_a_user_with_machines_asks_first"
     ),
     "cluster remove": Asking(
         ("",), "--timeout", "deploy/test_live_group.py::test_members_are_added_and_removed"

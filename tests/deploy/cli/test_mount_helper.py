@@ -102,7 +102,9 @@ def test_the_user_option_of_fstab_lets_a_user_mount(cluster):
     machine, point = cluster.machine, cluster.point
     machine.fstab(f"{cluster.address} {point} tidefs defaults,user,noauto 0 0")
     assert "tidefs access add" in machine.user("mount", point, check=False).stderr
-    said = machine.tidefs("access", "add", cluster.directory, "user", by=machine.root).stdout
+    said = machine.tidefs(
+        "access", "add", cluster.directory, "user", "--trusted", by=machine.root
+    ).stdout
     config = f"XDG_CONFIG_HOME={machine.directory}/config"
     machine.user(
         "env", config, *TIDEFS, "ls", f"tidefs://{re.search(r'[a-z2-7]{40}@[0-9.:]+', said)[0]}/"

@@ -53,7 +53,7 @@ class Node:
 def node(live, stage, monkeypatch):
     require("root")
     monkeypatch.setenv("XDG_CONFIG_HOME", str(stage / "keyring"))
-    said = live.call("access", "add", live.directory, "driver").stdout
+    said = live.call("access", "add", live.directory, "driver", "--trusted").stdout
     token, source = re.search(r"(\w+)@(\S+)", said).groups()
     tidefs.connect(source, token=token).close()
     pods = stage / "pods"

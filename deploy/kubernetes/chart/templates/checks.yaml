@@ -35,5 +35,5 @@ With podManagementPolicy Parallel, a rolling update deletes a ready pod while an
 {{- else if not .Values.csi.enabled }}
 {{- fail "there is nothing to install: set csi.enabled, or remove existingCluster.metaservers" }}
 {{- else if not .Values.existingCluster.identitySecret }}
-{{- fail "the driver needs an identity: enrol it with `tidefs access add`, and set existingCluster.identitySecret" }}
+{{- fail "the driver needs an identity: enrol it with `tidefs access add --trusted`, and set existingCluster.identitySecret" }}
 {{- end }}

@@ -204,7 +204,7 @@ def test_tokens_limited_access_and_revocation(stage, monkeypatch):
             cluster.list_clients()
     assert [one.path for one in admin.list_snapshots(servers.directory)] == ["/home"]
 
-    unlimited = invitation("unlimited")
+    unlimited = invitation("unlimited", "--trusted")
     with pytest.raises(PermissionError):
         admin.connect(limited)  # the token is used, and this keyring has no identity
     with ThreadPoolExecutor(4) as threads:

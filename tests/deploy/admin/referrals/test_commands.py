@@ -371,7 +371,7 @@ def test_access_to_a_secured_member_cluster(stage, monkeypatch):
     create(member)
     volume("link", home, "v", "--to", member, says=f"tidefs access add {member} NAME")
     point.mkdir()
-    invitation = token_in(call("access", "add", home, "laptop"))
+    invitation = token_in(call("access", "add", home, "laptop", "--trusted"))
     call("mount", invitation, point)
     with pytest.raises(PermissionError):
         os.listdir(point / "v")
