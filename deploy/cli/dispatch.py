@@ -63,9 +63,12 @@ SECTIONS = {
         "backup": "Back up the files or the metadata of a cluster, or restore them",
         "mirror": "Maintain a standby copy of the volumes on a second cluster",
     },
-    "Servers": {
+    "Servers of this machine": {
         "up": "Create or start a cluster on this machine",
         "down": "Stop a cluster on this machine",
+        "restart": "Restart the servers of this machine, one at a time",
+    },
+    "Servers": {
         "access": "Grant, limit and revoke the access of machines",
         "user": "Manage the users and groups of a cluster",
         "invite": "Print the command with which other machines join a cluster",
@@ -106,8 +109,8 @@ SERVER = "chunkserver", "...chunkserver.server"
 REMEDIES = {
     Code.DISCONNECTED: CHECK_CLUSTER,
     Code.MALFORMED: "check the address or the file that you gave",
-    Code.WRONG_ROLE: "give the port of a metaserver, which `tidefs status DIR` shows",
 }
+WRONG_PORT_REMEDY = "give the port of a metaserver, which `tidefs status DIR` shows"
 
 
 class Commands(click.Group):
@@ -175,9 +178,10 @@ class Commands(click.Group):
 def _with_remedy(error: TideError | Failure) -> Failure:
     """The errors of the network name only their cause."""
     failure = failure_of(error)
-    if isinstance(error, TideError) and error.code in REMEDIES:
-        return Failure(Exit(failure.exit_code), f"{failure.message}; {REMEDIES[error.code]}")
-    return failure
+    if not isinstance(error, TideError):
+        return failure
+    remedy = WRONG_PORT_REMEDY if error.data.is_other_server else REMEDIES.get(error.code)
+    return Failure(Exit(failure.exit_code), f"{failure.message}; {remedy}") if remedy else failure
 
 
 def _command(name: str, module_name: str) -> click.Command:
