@@ -26,6 +26,7 @@ from ...fs.ids import ROOT
 from ...fs.limits import CACHE_BLOCK_BYTES, NAME_MAX_BYTES
 from ...fs.messages.clones import RELAY_XATTR
 from ...fs.messages.feed import FEED_XATTR
+from ...fs.messages.self_service import QUOTAS_XATTR
 from ...fs.messages.trash import Actor
 from ..servers.future import settled
 from ..vfs.interface import Caller, FileSystem, Known, LeasedCaches, NewAttributes, OpenedFile
@@ -283,7 +284,7 @@ class Operations(pyfuse3.Operations):
     async def getxattr(self, inode: int, name: bytes, ctx: pyfuse3.RequestContext) -> bytes:
         if name == SHARING_XATTR:
             raise TideError(Code.NO_ATTRIBUTE, "pyfuse3 does not pass on copy_file_range(2)")
-        if name.startswith((FEED_XATTR, RELAY_XATTR)):
+        if name.startswith((FEED_XATTR, RELAY_XATTR, QUOTAS_XATTR)):
             user = user_of(ctx.pid, ctx.uid, ctx.gid)
             return bytes(await settled(self._vfs.getxattr(self._inode(inode), name, user=user)))
         # The kernel asks for security.capability before every write(2): the vfs answers from

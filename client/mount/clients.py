@@ -255,6 +255,8 @@ class Clients:
 
     def add(self, client: Client, member: str, directory: LockedDirectory | None) -> None:
         """Add a client that was opened or inherited. The first is the mount's own."""
+        if not member:
+            client.vfs.core.past.top = self._request.root
         if not self.all:
             client.meta.gate.root = self._request.root
         elif not self.of(member):

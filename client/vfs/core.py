@@ -49,9 +49,11 @@ from .metadata import FileCache, Metadata
 from .mount_xattrs import MountXattrs, OfflineReports, TreeSizeXattrs
 from .names import Names
 from .open_files import HandleTables, OpenFiles
+from .past_directories import PastDirectories
 from .prefetch.contents import ContentPrefetch
 from .prefetch.listings import Prefetch, TreeWalks
 from .privileges import Privileges
+from .questions import Questions
 from .recalls import Recalls
 from .revalidation import TimedRevalidation
 from .session_locks import SessionLocks
@@ -348,6 +350,7 @@ class Core:
             SnapshotXattrs(meta, environment.emulation),
             environment.feed,
             environment.clones,
+            Questions(meta, environment.emulation, self.past, sizes.send_changes),
         )
         self.privileges = Privileges(self.metadata, self.xattrs, self.kernel, mode)
 
@@ -375,6 +378,7 @@ class Core:
             self.pages,
             self.prefetch,
         )
+        self.past = PastDirectories(meta, self.metadata)
         self.names = Names(
             meta,
             mode,
@@ -385,6 +389,7 @@ class Core:
             self.prefetch,
             self._exclusive,
             self.locks.holdings,
+            self.past,
         )
         self.revalidation = None
         if mode.attributes.basis is ValidityBasis.UNTIL:

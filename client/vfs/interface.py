@@ -336,7 +336,7 @@ class FileSystem(Protocol):
     def getxattr(
         self, inode: int, name: bytes, *, user: User | None = None
     ) -> MaybeAwaitable[bytes]:
-        """``user``: the caller, which only the attributes of the change feed need."""
+        """``user``: the caller, which only the attributes that relay requests need."""
         ...
 
     def listxattr(self, inode: int) -> MaybeAwaitable[list[bytes]]: ...

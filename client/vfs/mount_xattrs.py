@@ -121,7 +121,7 @@ class TreeSizeXattrs:
             raise TideError(Code.NOT_SUPPORTED, f"{where} no recursive sizes: use du(1)")
         if self._emulation.is_active:
             raise TideError(Code.NOT_CACHED, _OFFLINE)
-        is_all_sent = await self._send_changes()
+        is_all_sent = await self.send_changes()
         try:
             totals = await self._meta.call(tree_size.GetTreeSize(inode))
         except TideError as error:
@@ -130,7 +130,7 @@ class TreeSizeXattrs:
             raise
         return replace(totals, exact=totals.exact and is_all_sent)
 
-    async def _send_changes(self) -> bool:
+    async def send_changes(self) -> bool:
         """Send all changes. Returns False if some cannot be stored: their writers get the error, so
         that a full volume can still be measured."""
         is_all_sent = True

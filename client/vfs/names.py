@@ -40,6 +40,7 @@ from ...fs.messages.meta import (
     Target,
     Unlink,
 )
+from ...fs.messages.self_service import PAST_PREFIX
 from ...fs.messages.trash import (
     NO_USER,
     NOBODY,
@@ -57,7 +58,7 @@ from ..cache.dentries import ABSENT
 from ..locks.manager import Holdings
 from ..modes import Mode, ValidityBasis
 from ..modlog.predict import ExclusiveView, inherited_acls
-from ..servers.future import finally_, then
+from ..servers.future import finally_, settled, then
 from ..servers.interface import MetaServers
 from ..servers.maybe_awaitable import MaybeAwaitable
 from .interface import Caller, Known
@@ -65,6 +66,7 @@ from .kernel import Kernel
 from .local_changes import LocalChanges
 from .metadata import Metadata
 from .open_files import OpenFiles
+from .past_directories import PastDirectories
 from .prefetch.listings import Prefetch
 
 if TYPE_CHECKING:
@@ -148,7 +150,9 @@ class Names:
         prefetch: Prefetch,
         exclusive: ExclusiveView,
         locks: Holdings,
+        past: PastDirectories,
     ) -> None:
+        self._past = past
         self._meta = meta
         self._mode = mode
         self._metadata = metadata
@@ -164,6 +168,8 @@ class Names:
 
     def lookup(self, parent: int, name: bytes) -> MaybeAwaitable[Known]:
         _check_name(name)
+        if parent == self._past.top and name.startswith(PAST_PREFIX):
+            return self._lookup_view(parent, name)
         if parent in self._prefetch.unused:
             self._prefetch.entered(parent)
         known = self._lookup_cached(parent, name)
@@ -177,6 +183,9 @@ class Names:
             lambda _: self._lookup_cached(parent, name) or self._lookup(parent, name),
             lambda _: self._lookup(parent, name),
         )
+
+    async def _lookup_view(self, parent: int, name: bytes) -> Known:
+        return await self._past.lookup(name) or await settled(self._lookup(parent, name))
 
     def _lookup_cached(self, parent: int, name: bytes) -> MaybeAwaitable[Known] | None:
         """Look up a name in the caches. Raises NO_ENTRY for a negative entry; returns None on a

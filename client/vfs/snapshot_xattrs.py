@@ -110,7 +110,7 @@ SUBMITTED_MAX = 4_096
 
 _PREFIXES = (REQUEST_XATTR, LIST_XATTR, UNCOVERED_XATTR)
 _CHANGES = {kind.METHOD: kind for kind in get_args(OwnerChange)}
-_DIGITS_MAX = 18
+DIGITS_MAX = 18
 
 
 @dataclass
@@ -155,7 +155,7 @@ class SnapshotXattrs:
             return self._send(self._submitted.get((inode, name)))
         is_list = name.startswith(LIST_XATTR)
         after = name.removeprefix(LIST_XATTR if is_list else UNCOVERED_XATTR)
-        if not after.isdigit() or len(after) > _DIGITS_MAX:
+        if not after.isdigit() or len(after) > DIGITS_MAX:
             raise TideError(Code.NO_ATTRIBUTE, f"{name!r} of inode {inode}")
         if not is_list:
             return _uncovered_page(self._meta, inode, int(after))

@@ -23,6 +23,7 @@ from ...fs.messages.feed import FEED_XATTR
 from ...fs.messages.meta import GetXattr, ListXattrs, Node, RemoveXattr, SetXattr
 from ...fs.messages.names import FoundName, GetNames
 from ...fs.messages.own_snapshots import REQUEST_XATTR
+from ...fs.messages.self_service import QUESTION_XATTR
 from ...fs.messages.trash import ACL_XATTR
 from ...fs.permissions import User
 from ..cache.attributes import Cached
@@ -38,6 +39,7 @@ from .kernel import Kernel
 from .local_changes import LocalChanges
 from .metadata import Metadata
 from .mount_xattrs import MountXattrs
+from .questions import Questions
 from .snapshot_xattrs import SnapshotXattrs
 
 if TYPE_CHECKING:
@@ -123,7 +125,9 @@ class ExtendedAttributes:
         snapshots: SnapshotXattrs,
         feed: FeedLink | None,
         clones: CloneRelay | None,
+        questions: Questions,
     ) -> None:
+        self._questions = questions
         self._clones = clones
         self._feed = feed
         self._meta = meta
@@ -143,6 +147,8 @@ class ExtendedAttributes:
             return feed_relay.relayed(self._feed, inode, name, user)
         if user is not None and self._clones is not None and name.startswith(RELAY_XATTR):
             return self._clones.get(inode, name, user)
+        if name.startswith(QUESTION_XATTR):
+            return self._questions.answer(inode, name, user)
         if name in self._mount_xattrs.values:
             return self._mount_xattrs.values[name](inode)
         if name == OWN_MODE_XATTR:
@@ -228,7 +234,8 @@ class ExtendedAttributes:
         return self._local_changes.change(inode, RemoveXattr(inode, name), learn)
 
     def _check_may_change(self, name: bytes) -> None:
-        if name in self._mount_xattrs.values or self._snapshots.has(name):
+        is_relayed = self._snapshots.has(name) or name.startswith(QUESTION_XATTR)
+        if is_relayed or name in self._mount_xattrs.values:
             raise TideError(
                 Code.NOT_PERMITTED, f"{name!r} is a virtual attribute and cannot be set"
             )

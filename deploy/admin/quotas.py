@@ -1,7 +1,4 @@
-"""The operations on quotas. Names of users and groups are those of this machine."""
-
-import grp
-import pwd
+"""The operations on quotas."""
 
 from ...fs.coverage import location_of
 from ...fs.errors import Code, TideError
@@ -10,37 +7,24 @@ from ...fs.messages.volumes import VolumeState
 from ..terminal.exits import Exit, Failure
 from . import results
 from .leader.batching import RequestSender
-from .owners import owner_name
+from .owners import OwnerNames, owner_names
 from .volumes import named
-
-ID_END = (1 << 32) - 1
-
-
-def id_of(kind: OwnerKind, text: str) -> int:
-    """The id for a name or a number. As for chown(1), a name has precedence."""
-    try:
-        return pwd.getpwnam(text).pw_uid if kind is OwnerKind.USER else grp.getgrnam(text).gr_gid
-    except (KeyError, ValueError):
-        if text.isdecimal() and len(text) <= len(str(ID_END)) and int(text) < ID_END:
-            return int(text)
-    raise Failure(
-        Exit.USAGE,
-        f"this machine has no {kind.name.lower()} {text!r}: give a name that it knows,"
-        f" or a numeric id below {ID_END}",
-    )
 
 
 async def change(
     leader: RequestSender,
     volume: str,
-    owner: tuple[OwnerKind, int],
+    owner: tuple[OwnerKind, int | str],
     bytes_max: int | None,
     inodes_max: int | None,
 ) -> results.Quota:
-    """Set the limits of a user or a group. None keeps a limit, 0 removes it."""
+    """Set the limits of an owner, given by id or by name. None keeps a limit, 0 removes it."""
+    names = await owner_names(leader)
+    kind, who = owner
+    id_ = names.id_of(kind, who) if isinstance(who, str) else who
     root = await _root_of(leader, volume)
     try:
-        return _report(await leader.call(SetQuota(root, *owner, bytes_max, inodes_max)))
+        return report(await leader.call(SetQuota(root, kind, id_, bytes_max, inodes_max)), names)
     except TideError as error:
         if error.code is not Code.TIMED_OUT:
             raise
@@ -53,14 +37,20 @@ async def change(
 
 
 async def reports(leader: RequestSender, volume: str) -> list[results.Quota]:
-    """The users, then the groups, that have files or a quota in a volume."""
+    """The users, then the groups, that have files or a quota in a volume; then its default."""
+    names = await owner_names(leader)
+    return [report(quota, names) for quota in await stored(leader, volume)]
+
+
+async def stored(leader: RequestSender, volume: str) -> list[Quota]:
+    """Like ``reports``, with only the limits that were set for each owner."""
     root = await _root_of(leader, volume)
     page = await leader.call(ListQuotas(root))
     found = list(page.quotas)
     while page.more:
         page = await leader.call(ListQuotas(root, (found[-1].kind, found[-1].id)))
         found += page.quotas
-    return [_report(quota) for quota in found]
+    return found
 
 
 async def _root_of(leader: RequestSender, name: str) -> int:
@@ -75,14 +65,17 @@ async def _root_of(leader: RequestSender, name: str) -> int:
     raise Failure(Exit.MISSING_PREREQUISITE, f"volume {name} is {what}", code=Code.NOT_SUPPORTED)
 
 
-def _report(quota: Quota) -> results.Quota:
+def report(quota: Quota, names: OwnerNames) -> results.Quota:
+    """A quota with the limits that apply."""
     kind = OwnerKind(quota.kind)
     return results.Quota(
         kind=kind.name.lower(),
         id=quota.id,
-        name=owner_name(kind, quota.id),
+        name=names.name(kind, quota.id),
         stored_bytes=quota.stored_bytes,
-        bytes_max=quota.bytes_max,
+        bytes_max=quota.bytes_max or quota.default_bytes_max,
         inodes=quota.inodes,
-        inodes_max=quota.inodes_max,
+        inodes_max=quota.inodes_max or quota.default_inodes_max,
+        bytes_by_default=bool(quota.default_bytes_max and not quota.bytes_max),
+        inodes_by_default=bool(quota.default_inodes_max and not quota.inodes_max),
     )

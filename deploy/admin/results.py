@@ -225,8 +225,9 @@ class Volume:
 class Quota:
     """The usage and the limits of one user or group in a volume.
 
-    ``kind`` is "user" or "group". ``name`` is empty if this machine has no name for the id. A limit
-    of 0 means unlimited.
+    ``kind`` is "user", "group", or "default" for the volume's default quota. ``name`` is empty if
+    neither the cluster nor this machine has one for the id. A limit of 0 means unlimited.
+    ``bytes_by_default``, ``inodes_by_default``: that limit is the volume's default.
     """
 
     kind: str
@@ -236,6 +237,8 @@ class Quota:
     bytes_max: int
     inodes: int
     inodes_max: int
+    bytes_by_default: bool = False
+    inodes_by_default: bool = False
 
 
 @dataclass(frozen=True)
@@ -386,7 +389,8 @@ class Clone:
 class TrashEntry:
     """A deleted name. ``path`` is its original path, and ``in_trash`` the path at which it can be
     read. ``replaced``: a rename gave the name to another file. ``size_bytes`` is 0 for a
-    directory."""
+    directory. ``deleter``: the id of the user who deleted it; None: unknown. ``deleter_name``: as
+    the ``name`` of a ``Quota``."""
 
     path: str
     in_trash: str
@@ -395,6 +399,8 @@ class TrashEntry:
     replaced: bool
     size_bytes: int
     regular_file: bool
+    deleter: int | None = None
+    deleter_name: str = ""
 
 
 @dataclass(frozen=True)

@@ -59,6 +59,7 @@ SECTIONS = {
         "snapshot": "Create, schedule, restore and remove snapshots of directories",
         "clone": "Create a writable copy of a directory tree, without copying its data",
         "trash": "List, restore and purge deleted files",
+        "versions": "List and restore the earlier versions of a file",
         "changes": "Show what has changed since a snapshot, for backups",
         "backup": "Back up the files or the metadata of a cluster, or restore them",
         "mirror": "Maintain a standby copy of the volumes on a second cluster",

@@ -64,9 +64,9 @@ class _Retention(_Named):
 
 
 class _Quota(_Named):
-    """``owner`` is a name on this machine, or an id."""
+    """``owner`` is a name or an id. It is ignored for the default."""
 
-    kind: Literal["user", "group"]
+    kind: Literal["user", "group", "default"]
     owner: Any
     size: str | None = None
     inodes_max: int | None = None
@@ -111,7 +111,8 @@ def routes(context: Context) -> list[Route]:
 
     async def set_quota(form: _Quota) -> Any:
         limits = {"bytes_max": _bytes_max(form.size), "inodes_max": form.inodes_max}
-        return await admin.set_quota(form.name, **{form.kind: form.owner}, **limits)
+        owner: Any = True if form.kind == "default" else form.owner
+        return await admin.set_quota(form.name, **{form.kind: owner}, **limits)
 
     async def modes(request: Request) -> list[str]:
         return list(MODES)

@@ -3,6 +3,7 @@
 import os
 import shlex
 import sys
+import time
 from collections.abc import Callable, Sequence
 from typing import TypeVar
 
@@ -62,3 +63,8 @@ def confirmed(operation: Callable[[bool], T], *, yes: bool) -> T:
         consequences = refusal.consequences
     confirm(consequences, yes=yes)
     return operation(True)
+
+
+def local_time(time_ns: int) -> str:
+    """A time in the local time zone, to the second."""
+    return time.strftime("%Y-%m-%d %H:%M:%S", time.localtime(time_ns // 10**9))

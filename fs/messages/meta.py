@@ -430,7 +430,10 @@ class ReturnGrants(Request[Done]):
 
 @method(0x010D)
 class GetStatus(Request[Status]):
-    """The state of the cluster, for `tidefs status`."""
+    """The state of the cluster, for `tidefs status`. ``as_limited``: only what a machine with
+    limited access is told."""
+
+    as_limited: bool = False
 
 
 # --- compound (NFSv4, RFC 8881 section 2.3) --------------------------------------------------

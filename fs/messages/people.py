@@ -2,6 +2,7 @@
 
 from .base import Done, Message, Request, method
 from .meta import Change
+from .quotas import OwnerKind
 
 
 class Person(Message):
@@ -27,6 +28,12 @@ class People(Message):
 
     users: list[Person]
     groups: list[NamedGroup]
+
+    def names(self, kind: OwnerKind) -> dict[int, str]:
+        """The names of the users or of the groups, by id."""
+        if kind is OwnerKind.USER:
+            return {user.uid: user.name for user in self.users}
+        return {group.gid: group.name for group in self.groups}
 
 
 class NewId(Message):

@@ -24,6 +24,9 @@ class OwnerKind(IntEnum):
     GROUP = 1
     VOLUME = 2
     """The whole volume. Its id is 0."""
+    DEFAULT = 3
+    """Each user other than root, for the limits that the user lacks. Its id is 0, and nothing is
+    charged to it."""
 
 
 class Owner(NamedTuple):
@@ -59,7 +62,8 @@ def charged_owners(volume: int, uid: int, gid: int) -> tuple[Owner, Owner, Owner
 
 
 class Quota(Message):
-    """The usage and the limits of a user or a group. A limit of 0 is none."""
+    """The usage and the own limits of an owner. Where a limit is 0, the default applies; if that is
+    0 too, there is none."""
 
     kind: int
     id: int
@@ -67,6 +71,8 @@ class Quota(Message):
     bytes_max: int
     inodes: int
     inodes_max: int
+    default_bytes_max: int = 0
+    default_inodes_max: int = 0
 
 
 class Quotas(Message):
@@ -85,7 +91,8 @@ class Budgets(Message):
 
 @method(0x0168)
 class SetQuota(Change[Quota]):
-    """Set the limits of a user or a group in a volume. None keeps a limit, 0 removes it.
+    """Set the limits of a user or a group in a volume, or the default for its users. None keeps a
+    limit, 0 removes it.
 
     A limit below the usage deletes nothing, but the usage cannot grow.
     """
@@ -99,13 +106,35 @@ class SetQuota(Change[Quota]):
 
 @method(0x0169)
 class ListQuotas(Request[Quotas]):
-    """The users, then the groups, that have files or a quota in a volume, by id.
+    """The users, then the groups, that have files or a quota in a volume, by id; then its default.
 
     ``after``: the kind and the id with which the previous page ended.
     """
 
     volume: int
     after: tuple[int, int] | None = None
+
+
+class OwnQuotas(Message):
+    """The quotas that limit a user in the volume with this name."""
+
+    volume: str
+    quotas: list[Quota]
+
+
+OWN_GROUPS_MAX = 1_024
+"""With it, the reply fits an extended attribute."""
+
+
+@method(0x016B)
+class GetOwnQuotas(Request[OwnQuotas]):
+    """The usage of a user in the volume of ``inode``, then that of those ``groups`` and of the
+    volume that have a quota. A machine that is limited to one user gets the answer for that user;
+    no machine gets one about an owner as whom it may not act."""
+
+    inode: int
+    uid: int
+    groups: list[int]
 
 
 @method(0x016A)

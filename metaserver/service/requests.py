@@ -41,8 +41,9 @@ from ...fs.messages.locks import ReclaimSession, TestLock
 from ...fs.messages.maintenance import ListMaintenance, StartMaintenance, StopMaintenance
 from ...fs.messages.people import ListPeople
 from ...fs.messages.prefetch import GetLayouts, ReadTree
-from ...fs.messages.quotas import ListQuotas
+from ...fs.messages.quotas import GetOwnQuotas, ListQuotas
 from ...fs.messages.replica_count import SetReplicaCount
+from ...fs.messages.self_service import ListPastViews
 from ...fs.messages.snapshots import CreateSnapshot
 from ...fs.messages.steering import ListPendingWork, RetireMachine
 from ...fs.messages.volume_losses import PreviewRemoval, PreviewSettings
@@ -51,6 +52,8 @@ from ...fs.rpc.peer import Incoming, Peer
 from ...fs.snapshot_inodes import TRASH_NAMES, is_in_trash
 from ..chunks.layouts import Layouts
 from ..sessions.coherence import Answered, DelayedAnswer
+from ..sessions.leases import NO_SESSION
+from ..state.past_views import past_views
 from ..state.quota_reads import list_quotas
 from ..state.read_requests import READS, Answer
 from .authorization import Authorization
@@ -66,6 +69,7 @@ from .goal_requests import retire
 from .leader import Leader
 from .maintenance_mode import MaintenanceMode
 from .mutations import RETRIED, Check
+from .own_quotas import own_quotas
 from .own_trash import is_in_virtual_trash, redirected
 from .pending_work import pending_work
 from .prefetch import Prefetches
@@ -336,7 +340,7 @@ class Service:
         return self._owners.change(request, self._authorization.limits(caller.peer), session)
 
     def _get_status(self, request: meta.GetStatus, caller: Caller) -> Answer:
-        limited = self._authorization.limits(caller.peer) is not None
+        limited = request.as_limited or self._authorization.limits(caller.peer) is not None
         return Answer(status(self._leader, limited=limited))
 
 
@@ -414,6 +418,12 @@ def _volume_handlers(
     return {
         meta.GetSpace: lambda request, caller: answer_space(leader, request),
         ListQuotas: lambda request, caller: Answer(list_quotas(state.tables, request)),
+        GetOwnQuotas: lambda request, caller: Answer(
+            own_quotas(state, request, authorization.limits(caller.peer))
+        ),
+        ListPastViews: lambda request, caller: Answer(
+            past_views(state, request, authorization.reader(caller.peer, NO_SESSION))
+        ),
         PreviewRemoval: lambda request, caller: preview_removal(leader, request),
         PreviewSettings: lambda request, caller: preview_settings(leader, request),
         own_snapshots.ListOwnSnapshots: lambda request, caller: owners.list_snapshots(request),

@@ -5,7 +5,7 @@ from itertools import islice
 
 from ...fs.errors import Code, TideError
 from ...fs.messages.leases import Scope
-from ...fs.messages.quotas import ListQuotas, Owner, Quota, Quotas, Used, charged_owners
+from ...fs.messages.quotas import ListQuotas, Owner, OwnerKind, Quota, Quotas, Used, charged_owners
 from ...fs.messages.volumes import VolumeState
 from ...fs.process.quantities import format_size
 from .keys import NUMBER_MAX
@@ -25,12 +25,11 @@ def require_volume(tables: Tables, volume: int) -> None:
 
 
 def quota_of(tables: Tables, owner: Owner) -> Quota:
-    """The usage and the limits of a user or a group."""
+    """The usage and the limits of an owner."""
     used = tables.quotas.used(owner)
-    limit = tables.quotas.limit(owner)
-    return Quota(
-        owner.kind, owner.id, used.stored_bytes, limit.stored_bytes, used.inodes, limit.inodes
-    )
+    limit = tables.quotas.own_limit(owner)
+    amounts = used.stored_bytes, limit.stored_bytes, used.inodes, limit.inodes
+    return Quota(owner.kind, owner.id, *amounts, *tables.quotas.default_for(owner))
 
 
 def list_quotas(tables: Tables, request: ListQuotas) -> Quotas:
@@ -72,20 +71,24 @@ def owner_notes(tables: Tables, nearly: float) -> Iterator[str]:
     """Yield status notes on the users and groups that have used this fraction of a quota."""
     quotas = tables.quotas
     full = []
-    for volume in quotas.volumes():
-        if tables.volume_states.of(volume) is VolumeState.MOVED:
+    for owner, limit in quotas.limited():
+        if tables.volume_states.of(owner.volume) is VolumeState.MOVED:
             continue
-        for owner, limit in sorted(quotas.limits_in(volume).items()):
-            used = quotas.used(owner)
-            if 0 < limit.stored_bytes * nearly <= used.stored_bytes:
-                amounts = f"{format_size(used.stored_bytes)} of {format_size(limit.stored_bytes)}"
-                full.append((owner, amounts))
-            elif 0 < limit.inodes * nearly <= used.inodes:
-                full.append((owner, f"{used.inodes:,} of {limit.inodes:,} files"))
+        used = quotas.used(owner)
+        if 0 < limit.stored_bytes * nearly <= used.stored_bytes:
+            amounts = f"{format_size(used.stored_bytes)} of {format_size(limit.stored_bytes)}"
+            full.append((owner, amounts))
+        elif 0 < limit.inodes * nearly <= used.inodes:
+            full.append((owner, f"{used.inodes:,} of {limit.inodes:,} files"))
     for owner, amounts in full[:REPORTED_MAX]:
         yield (
-            f"the quota of {quotas.name_of(owner)} is nearly used, {amounts}:"
+            f"the quota of {quotas.name_of(owner, _name_of(tables, owner))} is nearly used,"
+            f" {amounts}:"
             " delete something, or raise it with `tidefs quota set`"
         )
     if len(full) > REPORTED_MAX:
         yield f"{len(full) - REPORTED_MAX:,} more quotas are nearly used: see `tidefs quota list`"
+
+
+def _name_of(tables: Tables, owner: Owner) -> str:
+    return tables.people.all().names(OwnerKind(owner.kind)).get(owner.id, "")

@@ -240,7 +240,7 @@ def _read_directory(state: State, request: Request[Any], directory: int) -> Mess
 def _read_acl(state: State, request: meta.ListXattrs | meta.GetXattr, directory: int) -> Message:
     """The only extended attribute of ``.snapshots``: the ACL of its directory, without write
     permission."""
-    stored = _permissions(state, _directory(state, directory)).acl
+    stored = snapshots_permissions(state, _directory(state, directory)).acl
     if isinstance(request, meta.ListXattrs):
         return meta.Names([acl.ACCESS] if stored else [])
     if request.name != acl.ACCESS or not stored:
@@ -260,7 +260,7 @@ def _directory(state: State, number: int) -> Inode:
     return tables.inodes.require(number)
 
 
-def _permissions(state: State, directory: Inode) -> Guarded:
+def snapshots_permissions(state: State, directory: Inode) -> Guarded:
     """The permissions of a directory, without the users who could not reach its snapshots."""
     stored = state.tables.xattrs.get(directory.number, acl.ACCESS)
     own = Guarded(directory.mode, directory.uid, directory.gid, stored or b"")
@@ -270,7 +270,7 @@ def _permissions(state: State, directory: Inode) -> Guarded:
 def _attributes(state: State, directory: int) -> Attributes:
     """The attributes of ``.snapshots``, which nobody may write."""
     above = _directory(state, directory)
-    permissions = _permissions(state, above)
+    permissions = snapshots_permissions(state, above)
     count = len(state.tables.history.list.of_directory(directory))
     return msgspec.structs.replace(
         above.attributes(),

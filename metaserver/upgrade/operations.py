@@ -14,11 +14,13 @@ from ...fs.messages.base import Done, Message, Request
 from ...fs.messages.locks import SetLock
 from ...fs.messages.meta import Commit, NoteReadings, Publish, RemoveDirectory, ShareData, Unlink
 from ...fs.messages.modlog import XATTR_CHANGES, Reintegrate
+from ...fs.messages.quotas import OwnerKind, SetQuota
 from ...fs.snapshot_inodes import is_in_trash
 from ..state import keys
 from ..state.effects import Context
 from ..state.entries import CorrectRecords, NoteBackup, SilenceSession
 from ..state.operations import access, lock
+from ..state.quota_reads import require_volume
 from ..state.records import Totals
 from ..state.rights import Need, Needed, Rights
 from ..state.tables.catalog import OPERATIONS, Perform, Row, Tables
@@ -38,6 +40,7 @@ def operations_under(rules: Rules, totals: Totals) -> dict[int, Row]:
         (rules.trash_tree, RemoveDirectory, _remove_name),
         (rules.write_times, Commit, _write_without_time),
         (rules.write_times, Publish, _write_without_time),
+        (rules.default_quotas, SetQuota, _set_quota),
         (rules.backup_pins, NoteBackup, _note_backup),
         (False, CorrectRecords, partial(_correct_records, rules)),
         (False, Reintegrate, partial(_reintegrate, rules)),
@@ -108,6 +111,15 @@ def _correct_records(
     if len(known) < len(request.changes):
         raise TideError(Code.INVALID, "a record cannot be corrected")
     return perform
+
+
+def _set_quota(tables: Tables, request: SetQuota, payload: Buffer) -> Perform:
+    if request.kind == OwnerKind.DEFAULT:
+        require_volume(tables, request.volume)
+        raise TideError(
+            Code.INVALID, "a default quota needs release 0.8 on all metaservers: upgrade them first"
+        )
+    return _current(tables, request, payload)
 
 
 def _note_backup(tables: Tables, request: NoteBackup, payload: Buffer) -> Perform:

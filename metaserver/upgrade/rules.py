@@ -98,6 +98,8 @@ class Rules:
     """The numbers of revoked accesses are not recorded."""
     people: bool = _since(7)
     """Tokens do not expire, and an access has only the fields up to its servers."""
+    default_quotas: bool = _since(7)
+    """A volume has no default quota for its users."""
     presence_locks: bool = _since(7)
     """No lock confines the range locks of a file to one session."""
 

@@ -16,6 +16,7 @@ from ....fs.messages.clones import RELAY_XATTR
 from ....fs.messages.feed import FEED_XATTR
 from ....fs.messages.meta import Space
 from ....fs.messages.referrals import MEMBER_XATTR
+from ....fs.messages.self_service import QUOTAS_XATTR
 from ...servers.future import settled, then
 from ...servers.maybe_awaitable import MaybeAwaitable
 from ...vfs.interface import Known, NewAttributes
@@ -178,7 +179,7 @@ class AttributeHandlers:
             if self._member is None:
                 raise TideError(Code.NO_ATTRIBUTE, "the inode is in the mounted cluster")
             return _sized(space_bytes, pack(self._member.describe(header[NODEID])))
-        if name.startswith((FEED_XATTR, RELAY_XATTR)):
+        if name.startswith((FEED_XATTR, RELAY_XATTR, QUOTAS_XATTR)):
             user = user_of(header[PID], header[UID], header[GID])
             return after(self._vfs.getxattr(header[NODEID], name, user=user), _sized, space_bytes)
         return after(self._vfs.getxattr(header[NODEID], name), _sized, space_bytes)

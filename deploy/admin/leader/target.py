@@ -14,14 +14,16 @@ from ....fs import local_paths
 from ....fs.access.keyring import Keyring, keyring_directory
 from ....fs.discovery.members import Readdress
 from ....fs.discovery.members_file import MembersFile, read_known_members
+from ....fs.errors import TideError
 from ....fs.messages.hello import CHUNKSERVER, METASERVER
 from ....fs.messages.known_members import known_members_of
 from ....fs.messages.locations import ServerAddress
 from ....fs.messages.meta import Status
+from ....fs.permissions import SUPERUSER
 from ....fs.ports.disk_real import RealDisk
 from ...local_cluster import access
 from ...local_cluster.cluster import Cluster, open_cluster, resolved
-from ...local_cluster.cluster_directory import other_owner
+from ...local_cluster.cluster_directory import CLUSTER_FILE, other_owner
 from ...terminal.console import shell_word
 from ...terminal.exits import Exit, Failure
 from .group_view import GroupObserver, GroupView, OnView
@@ -192,10 +194,32 @@ def source_without_cluster(text: str) -> str:
 
 
 def _source_of_mount(point: str) -> str:
-    """Return the SOURCE of the TideFS mount on ``point``; empty if there is none. The mount is not
-    accessed, because it blocks while its servers are down."""
+    """Return the SOURCE of the TideFS mount on ``point``; empty if there is none."""
+    mount = tidefs_mount_at(point)
+    return "" if mount is None else mount.source.removeprefix(mountinfo.SOURCE_PREFIX)
+
+
+def tidefs_mount_at(point: str) -> mountinfo.Mount | None:
+    """The TideFS mount on ``point``. It is not accessed, because it blocks while its servers are
+    down."""
     mount = mountinfo.mount_at(os.path.abspath(point)) if point else None
-    return mount.source.removeprefix(mountinfo.SOURCE_PREFIX) if mount and mount.is_tidefs else ""
+    return mount if mount and mount.is_tidefs else None
+
+
+def foreign_mount_at(point: str) -> mountinfo.Mount | None:
+    """The mount on ``point``, if this user has no way to its cluster but that mount."""
+    mount = tidefs_mount_at(point)
+    if mount is None or os.geteuid() in (SUPERUSER, mount.owner):
+        return None
+    try:
+        source = parse_source(_source_of_mount(point))
+        if source.directory is None:
+            has_access = Keyring(keyring_directory()).directory_for(source.addresses) is not None
+        else:
+            has_access = os.access(source.directory / CLUSTER_FILE, os.R_OK | os.W_OK)
+    except (OSError, Failure, TideError):
+        return mount
+    return None if has_access else mount
 
 
 def memory_in(directory: Path | None) -> MembersFile | None:

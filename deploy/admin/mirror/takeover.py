@@ -7,7 +7,7 @@ from urllib.parse import quote, unquote_to_bytes
 from ....fs.coverage import has_files
 from ....fs.errors import TideError
 from ....fs.messages.meta import Lookup, Rename
-from ....fs.messages.quotas import OwnerKind, SetQuota
+from ....fs.messages.quotas import SetQuota
 from ....fs.messages.roles import ListAccessRoots, SetRole
 from ....fs.messages.snapshots import SetSchedule
 from ....fs.messages.volumes import MountVolume, Role, Settings, SetVolume, Volume
@@ -124,9 +124,9 @@ async def end_schedules(site: MirrorSite, volume: Volume) -> None:
 
 async def lift_quotas(site: MirrorSite, volume: Volume) -> None:
     await site.call(SetVolume(volume.root, Settings(bytes_max=0, inodes_max=0)))
-    for quota in await quotas.reports(site, volume.name):
+    for quota in await quotas.stored(site, volume.name):
         if quota.bytes_max or quota.inodes_max:
-            await site.call(SetQuota(volume.root, OwnerKind[quota.kind.upper()], quota.id, 0, 0))
+            await site.call(SetQuota(volume.root, quota.kind, quota.id, 0, 0))
 
 
 async def end_redirected_accesses(

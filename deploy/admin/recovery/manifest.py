@@ -41,7 +41,7 @@ class ManifestRoot(Struct):
 
 
 class SavedQuota(Struct):
-    kind: Annotated[str, msgspec.Meta(pattern=r"\A(user|group)\Z")]
+    kind: Annotated[str, msgspec.Meta(pattern=r"\A(user|group|default)\Z")]
     id: int
     bytes_max: int
     inodes_max: int

@@ -102,8 +102,10 @@ class ClusterSettings:
             inodes_max=volume.inodes_max,
             trash_s=volume.trash_s,
             quotas=[
-                SavedQuota(quota.kind, quota.id, quota.bytes_max, quota.inodes_max)
-                for quota in await quotas.reports(self._leader, volume.name)
+                SavedQuota(
+                    OwnerKind(quota.kind).name.lower(), quota.id, quota.bytes_max, quota.inodes_max
+                )
+                for quota in await quotas.stored(self._leader, volume.name)
                 if quota.bytes_max or quota.inodes_max
             ],
             schedules=[

@@ -19,6 +19,7 @@ from ....fs.imports import on_demand
 from ....fs.limits import DIAGNOSIS_TIMEOUT_MS
 from ....fs.messages.health import ERROR, FREE_INODES, NOTICE, WARNING, Alert, from_sentence
 from ....fs.messages.hello import CHUNKSERVER, METASERVER
+from ....fs.messages.locations import ServerAddress
 from ....fs.messages.meta import ServerStatus, Status
 from ....fs.messages.mount import GetConnection
 from ....fs.releases import release_of
@@ -41,6 +42,7 @@ from ..leader.group_view import (
     full_disk,
     leader_status,
 )
+from ..leader.server_names import ServerNames
 from ..leader.target import Target
 from ..mounts.call import SilentProcessError, call_mount
 from ..mounts.client import connection_of
@@ -475,7 +477,19 @@ def _assess_server(
 
 def name_servers(report: StatusDraft, target: Target) -> None:
     """Fill in the names of remote servers and the hosts of all servers in a report."""
-    names = {role: target.servers(role) for role in (METASERVER, CHUNKSERVER)}
+    _name_servers(report, {role: target.servers(role) for role in (METASERVER, CHUNKSERVER)})
+
+
+def name_servers_of(report: StatusDraft, status: Status) -> None:
+    """Like ``name_servers``, from the leader's status alone."""
+    names = {role: ServerNames(role, {}) for role in (METASERVER, CHUNKSERVER)}
+    for role, known in names.items():
+        servers = (server for server in status.servers if server.role == role)
+        known.learn(ServerAddress(one.server, one.host, one.addresses) for one in servers)
+    _name_servers(report, names)
+
+
+def _name_servers(report: StatusDraft, names: dict[str, ServerNames]) -> None:
     for at, server in enumerate(report.servers):
         if server.role in names:
             number = int(server.id, 16)
@@ -484,7 +498,7 @@ def name_servers(report: StatusDraft, target: Target) -> None:
             report.servers[at] = replace(server, name=name, host=host)
     if len({server.host for server in report.servers if server.host}) > 1:
         report.servers.sort(key=lambda server: (server.role != METASERVER, server.host))
-    report.rename(target.with_names)
+    report.rename(lambda text: names[METASERVER].in_text(names[CHUNKSERVER].in_text(text)))
 
 
 def _add_releases(report: StatusDraft, view: GroupView) -> None:

@@ -22,6 +22,8 @@ from ....fs.snapshot_inodes import HIDDEN, is_hidden
 
 if TYPE_CHECKING:
     from ....client.api.results import Stat
+    from ....fs.messages.self_service import PastViews
+    from ..owners import OwnerNames
 
 Status: TypeAlias = "os.stat_result | Stat"
 
@@ -60,6 +62,14 @@ class Files(Protocol):
 
     def prepare(self, directory: Path) -> Path:
         """Make earlier deletions in a directory visible, and return the root above it."""
+        ...
+
+    def owner_names(self, path: Path, /) -> OwnerNames:
+        """The names of users and groups in the cluster that has a path."""
+        ...
+
+    def past_views(self, root: Path, /) -> PastViews:
+        """The views of the root that ``prepare`` has returned, if its volume extends above it."""
         ...
 
     def run_all(self, jobs: Sequence[Callable[[], None]]) -> None:

@@ -16,11 +16,14 @@ from ....fs import linux
 from ....fs.attributes import OWN_MODE_XATTR, QUOTA_XATTR, SHARING_XATTR
 from ....fs.limits import CHUNK_BYTES, SHARED_CHUNKS_MAX
 from ....fs.long_paths import call, forget, shortened
+from ....fs.messages.self_service import PastViews
 from ....fs.permissions import User
 from ....fs.ports.free_inodes import free_inodes_of
 from ....fs.snapshot_inodes import NAME, TRASH_NAME
 from ..leader.paths import shown
+from ..mounts import questions
 from ..mounts.call import check_connected, mount_of, sync
+from ..owners import OwnerNames
 from ..snapshots import mounted
 from .file_operations import FreeSpace, Status, status_of
 
@@ -41,6 +44,12 @@ class MountFiles:
         check_connected(directory)
         sync_directory(directory)
         return point
+
+    def owner_names(self, path: Path) -> OwnerNames:
+        return OwnerNames(questions.people_at(path))
+
+    def past_views(self, root: Path) -> PastViews:
+        return questions.past_views(root)
 
     def run_all(self, jobs: Sequence[Callable[[], None]]) -> None:
         for job in jobs:  # the mount's write-back log batches the changes

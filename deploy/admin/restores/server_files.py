@@ -29,11 +29,13 @@ from ....fs.imports import on_demand
 from ....fs.limits import API_REQUEST_MAX_BYTES
 from ....fs.messages import meta
 from ....fs.messages.base import Message, Request
+from ....fs.messages.self_service import PastViews
 from ....fs.messages.trash import NO_USER, Actor, Restore
 from ....fs.permissions import READ, SEARCH, SUPERUSER, WRITE, User
 from ....fs.snapshot_inodes import is_hidden, is_in_snapshot, is_in_trash
 from ..leader.batching import RequestSender
 from ..leader.paths import attributes_of, entries_of, shown
+from ..owners import OwnerNames, owner_names
 from ..snapshots import requests
 from ..tasks import run_all
 from .file_operations import FreeSpace, Status
@@ -225,6 +227,13 @@ class ServerFiles:
 
     def prepare(self, directory: Path) -> Path:
         return TOP
+
+    @_blocking
+    async def owner_names(self, path: Path) -> OwnerNames:
+        return await owner_names(self._paths.leader)
+
+    def past_views(self, root: Path) -> PastViews:
+        return PastViews([], 0, 0)
 
     def sync(self, directory: Path) -> None:
         """Each change is durable before its reply."""

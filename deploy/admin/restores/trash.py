@@ -13,7 +13,8 @@ from typing import NamedTuple
 from ....fs import local_paths, long_paths
 from ....fs.codec import decode
 from ....fs.errors import TideError
-from ....fs.messages.trash import INDEX_XATTR, IndexEntry, TrashIndex, controls
+from ....fs.messages.quotas import OwnerKind
+from ....fs.messages.trash import INDEX_XATTR, NO_USER, IndexEntry, TrashIndex, controls
 from ....fs.permissions import SEARCH, SUPERUSER, WRITE
 from ....fs.process.quantities import format_size
 from ....fs.snapshot_inodes import TRASH_ALIAS, TRASH_NAME
@@ -81,18 +82,19 @@ def search(
     """Find all trash entries at and below a resolved path. Raises Failure if the path is not in a
     mount. ``trees``: omit the entries of deleted directories below the path."""
     found = FoundDeletions([], [], [])
-    top = _top_above(files, path)
-    if top is None:
-        return found
-    parts = path.relative_to(top.parent).parts
-    hours = [
-        Item(top / os.fsdecode(entry.name), top.parent, entry, None) for entry in _index(files, top)
-    ]
-    for name in sorted({*files.listdir(top)} - {hour.path.name for hour in hours}):
-        if exists(files, older := top.joinpath(name, *parts)):
-            found.unindexed.append(older)
-    level = hours
-    for name in parts:
+    existing = next(ancestor for ancestor in (path, *path.parents) if is_directory(files, ancestor))
+    root = files.prepare(existing)
+    if (top := _top_above(files, existing, root)) is None:
+        level = _hours_above(files, root, found.denied)
+    else:
+        root = top.parent
+        level = [
+            Item(top / os.fsdecode(entry.name), root, entry, None) for entry in _index(files, top)
+        ]
+        for name in sorted({*files.listdir(top)} - {hour.path.name for hour in level}):
+            if exists(files, older := top / name / path.relative_to(root)):
+                found.unindexed.append(older)
+    for name in path.relative_to(root).parts:
         level = [
             child
             for item in level
@@ -183,12 +185,14 @@ def listing(
     deleted.sort(key=lambda item: item.entry.deleted_ns)
     end = max(0, len(deleted) - skip)
     older = 0 if newest is None else max(0, end - newest)
+    names = cache(lambda: files.owner_names(_hour_of(deleted[0]).original))
     for item in deleted[older:end]:
         try:
             status = files.lstat(item.path)
         except (FileNotFoundError, PermissionError):
             continue  # it was purged, or its directory is not searchable
         is_dir = stat.S_ISDIR(status.st_mode)
+        deleter = None if item.entry.deleter == NO_USER else item.entry.deleter
         entries.append(
             TrashEntry(
                 path=str(item.original),
@@ -198,6 +202,8 @@ def listing(
                 replaced=item.entry.is_replaced,
                 size_bytes=0 if is_dir else status.st_size,
                 regular_file=stat.S_ISREG(status.st_mode),
+                deleter=deleter,
+                deleter_name="" if deleter is None else names().name(OwnerKind.USER, deleter),
             )
         )
     denied = tuple(map(str, found.denied))
@@ -205,10 +211,32 @@ def listing(
     return TrashListing(tuple(entries), denied, unindexed, older)
 
 
-def _top_above(files: Files, path: Path) -> Path | None:
-    """Return the trash root of the volume that contains a path; None if the trash is empty."""
-    existing = next(ancestor for ancestor in (path, *path.parents) if is_directory(files, ancestor))
-    root = files.prepare(existing)
+def _hour_of(item: Item) -> Item:
+    while item.parent is not None:
+        item = item.parent
+    return item
+
+
+def shown_deleter(entry: TrashEntry) -> str:
+    """The name of the user who deleted an entry, or else the id; empty if that is unknown."""
+    return "" if entry.deleter is None else entry.deleter_name or str(entry.deleter)
+
+
+def _hours_above(files: Files, root: Path, denied: list[Path]) -> list[Item]:
+    """The directory at the mount point in each hour of a trash that is above the mount."""
+    above = files.past_views(root)
+    denied += [root / ".."] * bool(above.withheld)
+    hours = []
+    for view in (view for view in above.views if not view.snapshot):
+        name = view.name
+        entry = IndexEntry(name, name, 0, True, False, False, 0, owner=view.uid, mode=view.mode)
+        hours.append(Item(root / os.fsdecode(name), root, entry, None))
+    return hours
+
+
+def _top_above(files: Files, existing: Path, root: Path) -> Path | None:
+    """Return the trash root of the volume that contains a directory; None if the trash is empty, or
+    above ``root``."""
     for directory in (existing, *existing.parents):
         for name in (TRASH_NAME, TRASH_ALIAS):
             if is_trash(top := directory / os.fsdecode(name), files):

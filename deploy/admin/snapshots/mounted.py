@@ -16,7 +16,7 @@ from ....client.mount.snapshot_xattr import snapshot_shown
 from ....fs import local_paths, long_paths
 from ....fs.errors import Code, TideError
 from ....fs.messages.referrals import InMember
-from ....fs.messages.snapshots import Schedule, Snapshots
+from ....fs.messages.snapshots import Schedule, Snapshot, Snapshots
 from ....fs.messages.volumes import ListVolumes
 from ....fs.permissions import SUPERUSER
 from ....fs.snapshot_inodes import FIRST, NAME, is_in_snapshot
@@ -176,6 +176,13 @@ def listed(subject: SnapshotDirectory) -> Snapshots:
         for schedule in found.schedules
     ]
     return Snapshots([entry.snapshot for entry in found.snapshots], schedules)
+
+
+def listed_by_mount(directory: Path) -> list[Snapshot]:
+    """The snapshots of a directory that the user may read. This needs no connection of its own."""
+    sender = relay.SnapshotRelay(directory)
+    found = sender.run(lambda _: requests.listing(sender, ROOT))  # the mount fills in the inode
+    return [entry.snapshot for entry in found.snapshots]
 
 
 def with_space(subject: SnapshotDirectory) -> Listing:

@@ -7,7 +7,7 @@ from pathlib import PurePosixPath
 from ....client.modes import MODE_NAMES, canonical_name
 from ....fs.messages.quotas import OwnerKind
 from ....fs.messages.volumes import Settings
-from ...admin.quotas import ID_END, id_of
+from ...admin.owners import ID_END
 from ...terminal.exits import Exit, Failure
 
 NUMBER_END = 1 << 64
@@ -84,11 +84,13 @@ def settings(mode: object, replicas: object, bytes_max: object, inodes_max: obje
     )
 
 
-def owner(user: object, group: object) -> tuple[OwnerKind, int]:
-    """Resolve the one user or group that is given, by id or by its name on this machine."""
-    if (user is None) == (group is None):
-        raise bad("give either user or group")
+def owner(user: object, group: object, default: object) -> tuple[OwnerKind, int | str]:
+    """The one user or group that is given, by id or by name, or else the default."""
+    if [user is not None, group is not None, flag("default", default)].count(True) != 1:
+        raise bad("give either user or group, or default=True")
+    if default:
+        return OwnerKind.DEFAULT, 0
     kind, value = (OwnerKind.GROUP, group) if user is None else (OwnerKind.USER, user)
     if isinstance(value, str):
-        return kind, id_of(kind, value)
+        return kind, value
     return kind, number(kind.name.lower(), value, ID_END)

@@ -207,7 +207,8 @@ class AsyncAdmin:
 
     @_operation
     async def list_quotas(self, volume: str) -> list[Quota]:
-        """List the users, then the groups, that have files or a quota in a volume."""
+        """List the users, then the groups, that have files or a quota in a volume; then its
+        default quota, if it has one."""
         check.text("volume", volume)
         return await quotas.reports(await self._route.reader(), volume)
 
@@ -218,12 +219,14 @@ class AsyncAdmin:
         *,
         user: int | str | None = None,
         group: int | str | None = None,
+        default: bool = False,
         bytes_max: int | None = None,
         inodes_max: int | None = None,
     ) -> Quota:
-        """Limit one user or one group, given by its id or by its name on this machine."""
+        """Limit one user or one group, given by its id, or by its name in the cluster or else on
+        this machine. ``default``: limit each user other than root who has no such limit."""
         check.text("volume", volume)
-        owner = check.owner(user, group)
+        owner = check.owner(user, group, default)
         check.optional_number("bytes_max", bytes_max)
         check.optional_number("inodes_max", inodes_max)
         if bytes_max is None and inodes_max is None:

@@ -2,13 +2,16 @@
 
 import dataclasses
 import json
-from collections.abc import Iterable
+from collections.abc import Iterable, Iterator
+from contextlib import contextmanager
 from typing import Any
 
 import click
 
 from ....fs.errors import TideError
+from ....fs.escapes import on_one_line
 from ....fs.process.quantities import parse_duration
+from ...terminal.exits import Exit, Failure
 
 source_argument = click.argument("source", metavar="SOURCE")
 json_option = click.option("--json", "as_json", is_flag=True, help="Print the result as JSON.")
@@ -44,3 +47,13 @@ def print_lines(lines: Iterable[str]) -> None:
 def as_json_fields(result: Any, **keys: str) -> dict[str, Any]:
     """The fields of a result. ``keys``: the JSON key of each field whose name differs."""
     return {keys.get(name, name): value for name, value in dataclasses.asdict(result).items()}
+
+
+@contextmanager
+def file_errors(consequence: str) -> Iterator[None]:
+    """Convert an OSError to a Failure that names the file, the cause and the consequence."""
+    try:
+        yield
+    except OSError as error:
+        name = on_one_line(str(error.filename2 or error.filename or ""))
+        raise Failure(Exit.FAILURE, f"{name}: {error.strerror or error}; {consequence}") from None

@@ -9,6 +9,7 @@ from ....fs import long_paths
 from ....fs.escapes import on_one_line
 from ....fs.process.quantities import format_size
 from ....fs.replicated_limits import SCHEDULED_MAX
+from ...admin.leader.paths import shown
 from ...admin.mounts.call import check_connected, sync
 from ...admin.progress import ProgressLines
 from ...admin.restores import steps
@@ -16,12 +17,13 @@ from ...admin.restores.mount_files import MOUNT
 from ...admin.restores.snapshot_restore import SnapshotRestorer, emptied
 from ...admin.results import Schedule, Snapshot
 from ...admin.snapshots import mounted
+from ...admin.snapshots.covering import CoveringSnapshot, coverage_of
 from ...admin.snapshots.lists import schedule_of, snapshot_of
 from ...admin.snapshots.requests import new_name
 from ...admin.snapshots.uncovered import warn_of_omissions
 from ...terminal.console import confirmed, count, echo, shell_word, table
 from ...terminal.exits import Exit, Failure
-from .common import json_option, print_json, print_lines, yes_option
+from .common import file_errors, json_option, print_json, print_lines, yes_option
 
 _KEPT = click.IntRange(0, SCHEDULED_MAX)
 _HEADING = ["NAME", "MADE", "SPACE"]
@@ -62,7 +64,8 @@ def list_(source: str, as_json: bool) -> None:
     """List the snapshots and schedules of a directory, or of a whole cluster.
 
     PATH is a directory in a mount. SOURCE is the cluster directory, or metaserver addresses
-    (host:port, comma-separated).
+    (host:port, comma-separated). The snapshots of the directories above PATH are listed too, if
+    they contain it.
 
     The column SPACE is the amount of data that a snapshot shares with neither the live files nor a
     newer snapshot. A chunk counts as shared while a live file uses any part of it.
@@ -74,9 +77,12 @@ def list_(source: str, as_json: bool) -> None:
     found = mounted.with_space(subject)
     path = str(subject.path)
     listed = [snapshot_of(entry, path) for entry in found.snapshots]
-    _list_directory(
-        path, listed, [schedule_of(schedule, path) for schedule in found.schedules], as_json
-    )
+    with file_errors("the snapshots of the directories above cannot be listed"):
+        above, denied = coverage_of(subject.path.resolve())
+    for directory in denied:
+        echo(f"{on_one_line(str(directory))}: permission denied, so its snapshots may be missing")
+    schedules = [schedule_of(schedule, path) for schedule in found.schedules]
+    _list_directory(path, listed, schedules, above, as_json)
 
 
 def _of_cluster(source: str) -> tuple[list[Snapshot], list[Schedule]]:
@@ -91,16 +97,21 @@ def _of_cluster(source: str) -> tuple[list[Snapshot], list[Schedule]]:
 
 
 def _list_directory(
-    path: str, listed: list[Snapshot], schedules: list[Schedule], as_json: bool
+    path: str,
+    listed: list[Snapshot],
+    schedules: list[Schedule],
+    above: list[CoveringSnapshot],
+    as_json: bool,
 ) -> None:
     schedule = next(iter(schedules), Schedule(path, 0, 0, 0, ""))
     if as_json:
         rows = [_snapshot_json(entry) for entry in listed]
-        print_json({"snapshots": rows, **_schedule_json(schedule)})
+        inherited = {"inherited": [*map(_inherited_json, above)]} if above else {}
+        print_json({"snapshots": rows, **inherited, **_schedule_json(schedule)})
         return
     if listed:
         print_lines(table([_HEADING, *map(_cells, listed)]))
-    else:
+    elif not above:
         click.echo(
             f"{path} has no snapshots; create one:  tidefs snapshot create {shell_word(path)}"
         )
@@ -108,6 +119,22 @@ def _list_directory(
         click.echo(_schedule(schedule))
     if schedule.problem:
         click.echo(f"the schedule cannot run: {schedule.problem}")
+    if above:
+        cells = [
+            [on_one_line(one.name), _date(one.created_ns), on_one_line(shown(str(one.path)))]
+            for one in above
+        ]
+        title = f"{path} is {'also ' if listed else ''}in snapshots of the directories above it:"
+        print_lines([*[""] * bool(listed), title, *table([["NAME", "MADE", "READ IT AT"], *cells])])
+
+
+def _inherited_json(entry: CoveringSnapshot) -> dict[str, object]:
+    return {
+        "name": shown(entry.name),
+        "made": entry.created_ns / 10**9,
+        "directory": shown(str(entry.directory)),
+        "path": shown(str(entry.path)),
+    }
 
 
 def _list_cluster(listed: list[Snapshot], schedules: list[Schedule], as_json: bool) -> None:

@@ -11,12 +11,13 @@ from ....fs.escapes import on_one_line
 from ....fs.messages.health import ERROR, NOTICE
 from ....fs.process.quantities import format_duration, format_size
 from ...admin.leader.sources import HELP
-from ...admin.leader.target import Target
+from ...admin.leader.target import Target, foreign_mount_at
 from ...admin.offline import unsent_work
 from ...admin.offline.connection_format import describe_backlog, describe_connection
 from ...admin.reports import metrics
 from ...admin.reports.cluster_report import observe_status
 from ...admin.reports.headline import headline, survival_details
+from ...admin.reports.relayed_status import relayed_status
 from ...admin.results import Mount, Repair, Scrub, Server, Status
 from ...terminal.console import count, shell_word, table
 from ...terminal.exits import Exit, failure_of
@@ -28,7 +29,8 @@ from .stuck_home import skip_stuck_directories
     help="Show the servers, free space, replication and health checks of a cluster. The first line"
     " says how many machines it can lose now.\n\nExit code"
     " 0: the cluster is healthy. 1: there is a problem. 3: there is no leader, or no metaserver"
-    f" answers. 5: this machine has no access.\n\nSOURCE is {HELP}."
+    f" answers. 5: this machine has no access.\n\nSOURCE is {HELP}. It can also be a"
+    " mount point, which serves every user of that mount."
 )
 @source_argument
 @json_option
@@ -43,19 +45,25 @@ from .stuck_home import skip_stuck_directories
 def status(context: click.Context, source: str, as_json: bool, as_metrics: bool) -> None:
     """Exit code 0: healthy, 1: there is a problem, 3: no metaserver leads or answers."""
     skip_stuck_directories()
-    target = Target(source)
     if as_metrics:
-        context.exit(_print_metrics(target))
-    report, exit_code = build_report(target)
+        context.exit(_print_metrics(Target(source)))
+    if (foreign := foreign_mount_at(source)) is not None:
+        report = relayed_status(foreign)
+        exit_code = _exit_code(report) if report.reachable else Exit.UNREACHABLE
+        point, access = foreign.point, ""
+    else:
+        target = Target(source)
+        report, exit_code = build_report(target)
+        point = target.mount_point
+        access = _access(target, answers=exit_code in (Exit.OK, Exit.FAILURE))
     caches = unsent_work.caches()
     if as_json:
         fields = {**json_of(report), "caches": unsent_work.as_json(caches)}
         print_json(fields)
     else:
-        access = _access(target, answers=exit_code in (Exit.OK, Exit.FAILURE))
         shown = [mount.mount_point for mount in report.mounts if mount.connection]
         notices = unsent_work.notices(caches, except_mounted=shown)
-        print_lines([*_offline_lines(report, target.mount_point), *_lines(report, access, notices)])
+        print_lines([*_offline_lines(report, point), *_lines(report, access, notices)])
     context.exit(exit_code)
 
 
@@ -75,7 +83,11 @@ def build_report(target: Target) -> tuple[Status, Exit]:
     if error is not None:
         code = Exit(failure_of(error).exit_code)  # FAILURE would claim that a leader has answered
         return report, Exit.UNREACHABLE if code is Exit.FAILURE else code
-    return report, Exit.OK if report.healthy else Exit.FAILURE
+    return report, _exit_code(report)
+
+
+def _exit_code(report: Status) -> Exit:
+    return Exit.OK if report.healthy else Exit.FAILURE
 
 
 def json_of(report: Status) -> dict[str, Any]:

@@ -1,9 +1,7 @@
 """``tidefs trash``: list, restore and purge deleted files."""
 
 import math
-import time
-from collections.abc import Callable, Iterator
-from contextlib import contextmanager
+from collections.abc import Callable
 from pathlib import Path
 
 import click
@@ -22,12 +20,13 @@ from ...admin.restores.trash import (
     purgeable,
     resolved,
     search,
+    shown_deleter,
 )
 from ...admin.restores.trash_restore import TrashSelection, describe_skipped, plan, some
 from ...admin.results import TrashEntry
-from ...terminal.console import confirm, count, echo, shell_word, table
+from ...terminal.console import confirm, count, echo, local_time, shell_word, table
 from ...terminal.exits import Exit, Failure
-from .common import as_duration, print_json, print_lines, yes_option
+from .common import as_duration, file_errors, print_json, print_lines, yes_option
 
 _path = click.argument("path", metavar="PATH", type=click.Path(path_type=Path, readable=False))
 
@@ -51,12 +50,12 @@ def list_(path: Path, as_json: bool) -> None:
     PATH is the original path in a mount; it need not exist. Users other than root see the files
     that they own or have deleted.
     """
-    with _os_errors("the trash cannot be read"):
+    with file_errors("the trash cannot be read"):
         entries = listing(MOUNT, _search(resolved(path))).entries
     if as_json:
         print_json({"deleted": [_row(entry) for entry in entries]})
     elif entries:
-        heading = ["DELETED", "SIZE", "PATH", "IN THE TRASH"]
+        heading = ["DELETED", "BY", "SIZE", "PATH", "IN THE TRASH"]
         print_lines(table([heading, *map(_cells, entries)]))
     else:
         echo(f"the trash has nothing from {path}")
@@ -96,12 +95,12 @@ def restore(path: Path, target: Path | None, within_ms: int | None, everything: 
     """
     if everything and within_ms is not None:
         raise click.UsageError("give either --all or --within")
-    with _os_errors("the trash cannot be read"):
+    with file_errors("the trash cannot be read"):
         path = resolved(path)
         target = path if target is None else resolved(target)
         within_s = math.inf if everything else None if within_ms is None else within_ms / 1000
         work = plan(MOUNT, _search, path, target, TrashSelection(within_s))
-    with _os_errors("the rest is still in the trash: remove the cause, and repeat the command"):
+    with file_errors("the rest is still in the trash: remove the cause, and repeat the command"):
         work.run(_progress("restored"))
     click.echo(f"restored {count(work.restored, 'name')} at {target}")
     if work.confined:
@@ -133,7 +132,7 @@ def empty(path: Path, yes: bool) -> None:
     PATH is the original path in a mount; it need not exist. A purge cannot be undone, so the
     command asks for confirmation.
     """
-    with _os_errors("the trash cannot be read"):
+    with file_errors("the trash cannot be read"):
         found = _search(resolved(path))
         allowed = purgeable(found)
         losses = losses_of_purge(allowed)
@@ -167,12 +166,15 @@ def _row(entry: TrashEntry) -> dict[str, object]:
         "directory": entry.directory,
         "replaced": entry.replaced,
         "bytes": entry.size_bytes,
+        "deleter": entry.deleter,
+        "deleted_by": shown_deleter(entry) or None,
     }
 
 
 def _cells(entry: TrashEntry) -> list[str]:
     return [
-        time.strftime("%Y-%m-%d %H:%M:%S", time.localtime(entry.deleted_ns // 10**9)),
+        local_time(entry.deleted_ns),
+        shown_deleter(entry) or "-",
         "-" if entry.directory else format_size(entry.size_bytes),
         on_one_line(shown(entry.path)) + "/" * entry.directory,
         on_one_line(shown(entry.in_trash)),
@@ -183,12 +185,3 @@ def _progress(verb: str) -> Callable[[int], None]:
     """A function that prints a count once a second."""
     lines = ProgressLines(every_s=1)
     return lambda names: lines.show(f"{verb} {count(names, 'name')} ...")
-
-
-@contextmanager
-def _os_errors(consequence: str) -> Iterator[None]:
-    try:
-        yield
-    except OSError as error:
-        name = on_one_line(str(error.filename2 or error.filename or ""))
-        raise Failure(Exit.FAILURE, f"{name}: {error.strerror or error}; {consequence}") from None

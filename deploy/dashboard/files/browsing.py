@@ -13,7 +13,7 @@ from starlette.requests import Request
 from ....client.api.async_file_system import AsyncFileSystem
 from ....client.api.results import DirEntry, Stat
 from ....fs.limits import CHUNK_BYTES
-from ...admin.owners import owner_names
+from ...admin.owners import OwnerNames, owner_names
 from ...admin.results import Volume
 from ...admin.tasks import run_all
 from ..context import Context
@@ -71,13 +71,14 @@ async def _volume_elsewhere(context: Context, place: BrowsedPath) -> Volume | No
 
 async def _entry(context: Context, place: BrowsedPath, after: int) -> Fields:
     path = place.path
+    names = await owner_names(await context.connection.reader())
     async with connected(context, place) as fs:
         clients = await _clients(context, place)  # first, because lstat recalls a write lease
         try:
             status = await fs.lstat(path)
         except FileNotFoundError:
             return {"path": str(path), "kind": "missing"}
-        found = await _with_details(fs, path, described(status), status)
+        found = await _with_details(fs, path, described(status, names), status)
         found |= {"path": str(path), "tree": tree_of(status), "links": status.st_nlink}
         found |= {"occupied": status.st_blocks * 512, "changed_ns": status.st_ctime_ns}
         if found["tree"] == "snapshot":
@@ -89,15 +90,15 @@ async def _entry(context: Context, place: BrowsedPath, after: int) -> Fields:
                 else []
             )
             referrals = {volume.inode for volume in listed if volume.state == "referral"}
-            found |= await _page(fs, path, status, after, referrals)
+            found |= await _page(fs, path, status, after, referrals, names)
         elif status.is_file():
             found |= clients | await _chunks(fs, path, status, after)
         return found
 
 
-def described(status: Stat) -> Fields:
+def described(status: Stat, names: OwnerNames) -> Fields:
     """The attributes that a row shows. The size of a directory is the number of its entries."""
-    owner, group = owner_names(status.st_uid, status.st_gid)
+    owner, group = names.of_file(status.st_uid, status.st_gid)
     return {
         "kind": _KINDS[stat.S_IFMT(status.st_mode)],
         "size": status.st_size,
@@ -127,7 +128,12 @@ async def _with_details(
 
 
 async def _page(
-    fs: AsyncFileSystem, path: PurePosixPath, status: Stat, after: int, referrals: set[int]
+    fs: AsyncFileSystem,
+    path: PurePosixPath,
+    status: Stat,
+    after: int,
+    referrals: set[int],
+    names: OwnerNames,
 ) -> Fields:
     limit = WHOLE_ENTRIES_MAX if status.st_size <= WHOLE_ENTRIES_MAX else PAGE_ENTRIES
     found = [child async for child in await fs.scandir(path, after=after, limit=limit + 1)]
@@ -136,7 +142,7 @@ async def _page(
     for child in found[:limit]:
         rows.append({"name": child.name, "kind": "unknown"})
         if (known := _status(child)) is not None:
-            rows[-1] |= described(known)
+            rows[-1] |= described(known, names)
             if known.st_ino in referrals:
                 rows[-1]["is_referral"] = True
             elif known.is_dir() or known.is_symlink():

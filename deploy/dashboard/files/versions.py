@@ -10,6 +10,7 @@ from starlette.requests import Request
 from ....client.api.async_file_system import AsyncFileSystem
 from ....client.api.results import Snapshot, Stat
 from ....fs.snapshot_inodes import is_in_snapshot, split
+from ...admin.owners import owner_names
 from ...admin.tasks import run_all
 from ..context import Context
 from ..web import parameters
@@ -52,6 +53,7 @@ async def versions(context: Context, request: Request) -> Fields:
                 found[candidate] = status
 
         await run_all([partial(look_up, candidate) for candidate in page])
+    names = await owner_names(await context.connection.reader())
     rows: list[Fields] = []
     previous = None
     for candidate in (candidate for candidate in page if candidate in found):
@@ -60,7 +62,8 @@ async def versions(context: Context, request: Request) -> Fields:
             rows[-1]["older"] += 1
         else:
             is_current = current is not None and identity and identity == _identity(current)
-            rows.append(_row(candidate, path, found[candidate]) | {"is_current": bool(is_current)})
+            row = described(found[candidate], names) | _row(candidate, path)
+            rows.append(row | {"is_current": bool(is_current)})
         previous = identity
     following = skip + PAGE_SNAPSHOTS if skip + PAGE_SNAPSHOTS < len(candidates) else None
     return {"versions": rows, "next": following, "denied": len(denied), "version": version}
@@ -105,9 +108,9 @@ def _identity(status: Stat) -> tuple[int, int] | None:
     return None if status.is_dir() else (live, status.st_ctime_ns)
 
 
-def _row(candidate: _Candidate, path: PurePosixPath, status: Stat) -> Fields:
+def _row(candidate: _Candidate, path: PurePosixPath) -> Fields:
     entry = path.relative_to(candidate.directory)
-    return described(status) | {
+    return {
         "directory": str(candidate.directory),
         "snapshot": candidate.snapshot.name,
         "entry": str(entry),

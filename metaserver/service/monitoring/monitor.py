@@ -4,7 +4,6 @@
 from collections import Counter
 from collections.abc import Iterator
 from contextlib import suppress
-from itertools import islice
 
 import trio
 
@@ -255,14 +254,10 @@ def _volumes(leader: Leader) -> Iterator[Sample]:
 def _quotas(leader: Leader) -> Iterator[Sample]:
     tables = leader.state.tables
     quotas = leader.state.tables.quotas
-    yield Sample("quotas_omitted", max(0, quotas.count - QUOTAS_MAX))
-    limits = (
-        (name, owner, limit)
-        for root in quotas.volumes()
-        for name in [tables.volumes.get(root).name]
-        for owner, limit in quotas.limits_in(root).items()
-    )
-    for name, owner, limit in list(islice(limits, QUOTAS_MAX)):
+    limits = list(quotas.limited())
+    yield Sample("quotas_omitted", max(0, len(limits) - QUOTAS_MAX))
+    for owner, limit in limits[:QUOTAS_MAX]:
+        name = tables.volumes.get(owner.volume).name
         labels = {"volume": name, "kind": OwnerKind(owner.kind).name.lower(), "id": str(owner.id)}
         used = quotas.used(owner)
         if limit.stored_bytes:

@@ -22,6 +22,7 @@ from .checks import check_owner
 from .registry import Perform, operation, session_operation, unconditional
 from .volumes import AMOUNT_END
 
+_CHARGED = OwnerKind.USER, OwnerKind.GROUP, OwnerKind.VOLUME
 _UNLIMITED = 1 << 62
 _SMALLEST = Used(BUDGET_MIN_BYTES, BUDGET_MIN_INODES)
 _LARGEST = Used(BUDGET_MAX_BYTES, BUDGET_MAX_INODES)
@@ -32,10 +33,11 @@ def set_quota(tables: Tables, request: SetQuota, payload: Buffer) -> Perform:
     """Apply ``SetQuota``."""
     owner = Owner(request.volume, request.kind, request.id)
     quotas = tables.quotas
-    _check_owner(tables, owner)
+    is_default = owner.kind == OwnerKind.DEFAULT and not owner.id
+    _check_owner(tables, owner._replace(kind=OwnerKind.USER) if is_default else owner)
     if owner.kind == OwnerKind.VOLUME:
         raise TideError(Code.INVALID, "SetVolume sets the quota of a volume")
-    before = quotas.limit(owner)
+    before = quotas.own_limit(owner)
     limit = Used(
         before.stored_bytes if request.bytes_max is None else request.bytes_max,
         before.inodes if request.inodes_max is None else request.inodes_max,
@@ -88,7 +90,7 @@ def release_budgets(tables: Tables, request: ReleaseBudgets, context: Context) -
 def _check_owner(tables: Tables, owner: Owner) -> None:
     require_volume(tables, owner.volume)
     check_owner(owner.id, owner.id)
-    if owner.kind not in tuple(OwnerKind) or (owner.kind == OwnerKind.VOLUME and owner.id):
+    if owner.kind not in _CHARGED or (owner.kind == OwnerKind.VOLUME and owner.id):
         raise TideError(Code.INVALID, f"there is no owner {owner.id} of kind {owner.kind}")
 
 

@@ -13,12 +13,15 @@ use.
 from collections.abc import Iterator, Mapping
 from contextlib import contextmanager
 from functools import cached_property
+from itertools import chain, islice, takewhile
 from typing import NamedTuple
 
 from ....fs.codec import pack, unpack_stored
 from ....fs.errors import Code, TideError
 from ....fs.messages.quotas import Owner, OwnerKind, Used, charged_owners
+from ....fs.permissions import SUPERUSER
 from ....fs.process.quantities import format_size
+from ....fs.replicated_limits import QUOTAS_MAX
 from .. import keys
 from ..kv import KeyValue
 from .usage_counting import OwnerUsage, owner_in
@@ -165,12 +168,8 @@ class Quotas:
         """How many users and groups have a quota, in all volumes."""
         return sum(map(len, self._limits.values()))
 
-    def volumes(self) -> list[int]:
-        """The volumes in which a user or a group has a quota."""
-        return sorted(self._limits)
-
     def limits_in(self, volume: int) -> Mapping[Owner, Used]:
-        """The limits of the users and groups in a volume."""
+        """The own limits of the users and groups in a volume, and its default."""
         return self._limits.get(volume, {})
 
     def kinds_in(self, volume: int) -> list[int]:
@@ -180,11 +179,40 @@ class Quotas:
         return [*kinds, OwnerKind.VOLUME] if has_own else kinds
 
     def limit(self, owner: Owner) -> Used:
-        """The limits of an owner; 0: none."""
+        """The limits that apply to an owner; 0: none."""
+        own = self.own_limit(owner)
+        default = self.default_for(owner)
+        return Used(own.stored_bytes or default.stored_bytes, own.inodes or default.inodes)
+
+    def own_limit(self, owner: Owner) -> Used:
+        """The limits that were set for an owner."""
         if owner.kind != OwnerKind.VOLUME:
             return self.limits_in(owner.volume).get(owner, NOTHING)
         volume = self._volumes.get(owner.volume)
         return Used(volume.bytes_max, volume.inodes_max)
+
+    def default_for(self, owner: Owner) -> Used:
+        """The limits that apply to an owner who has none."""
+        if owner.kind != OwnerKind.USER or owner.id == SUPERUSER:
+            return NOTHING
+        return self.own_limit(Owner(owner.volume, OwnerKind.DEFAULT, 0))
+
+    def limited(self) -> Iterator[tuple[Owner, Used]]:
+        """The users and groups that have a quota, and then the first QUOTAS_MAX users with files to
+        whom only a default applies, with their limits."""
+        owners = sorted(owner for limits in self._limits.values() for owner in limits)
+        users = (
+            user
+            for default in owners
+            if default.kind == OwnerKind.DEFAULT
+            for user in takewhile(
+                lambda owner: owner.kind == OwnerKind.USER, self._usage.owners(default.volume)
+            )
+            if user.id != SUPERUSER and user not in self.limits_in(user.volume)
+        )
+        for owner in chain(owners, islice(users, QUOTAS_MAX)):
+            if owner.kind != OwnerKind.DEFAULT:
+                yield owner, self.limit(owner)
 
     def used(self, owner: Owner) -> Used:
         """The usage of an owner, without the trash."""
@@ -212,12 +240,12 @@ class Quotas:
             self.set(owner, NOTHING)
         self.budgets.remove_volume(volume)
 
-    def name_of(self, owner: Owner) -> str:
-        """Describe an owner for a message."""
+    def name_of(self, owner: Owner, name: str = "") -> str:
+        """Describe an owner for a message, by its id unless it has a ``name``."""
         volume = f"volume {self._volumes.get(owner.volume).name}"
         if owner.kind == OwnerKind.VOLUME:
             return volume
-        return f"{OwnerKind(owner.kind).name.lower()} {owner.id} in {volume}"
+        return f"{OwnerKind(owner.kind).name.lower()} {name or owner.id} in {volume}"
 
     # --- checks
 

@@ -98,6 +98,16 @@ class TrashTree:
         packed = self._kv.get(records.key_in(directory, records.NAME, name))
         return None if packed is None else TrashEntry(*unpack_stored(packed))
 
+    def versions(self, directory: TrashDirectory, name: bytes) -> list[TrashEntry]:
+        """The earlier entries that had a name, and the latest one."""
+        earlier = self._kv.scan(
+            records.key_in(directory, records.NAME, name[:_STEM_MAX_BYTES] + b".~")
+        )
+        entries = (TrashEntry(*unpack_stored(packed)) for _, packed in earlier)
+        found = [entry for entry in entries if entry.original == name]
+        latest = self.find(directory, name)
+        return found if latest is None or latest.original else [*found, latest]
+
     def listing(self, directory: TrashDirectory, cookie: int) -> Iterator[tuple[bytes, TrashEntry]]:
         """The entries after ``cookie``, by cookie."""
         prefix = records.key_in(directory, records.COOKIE)

@@ -29,6 +29,7 @@ function columnsOf(place) {
   return [
     { title: "Original path", cell: title },
     { title: "Deleted", cell: (row) => time(row.deleted_ns) },
+    { title: "Deleted by", cell: (row) => name(row.deleter_name || String(row.deleter ?? "")) },
     { title: "Size", numeric: true, cell: (row) => !row.directory && size(row.size_bytes) },
     { cell: actions },
   ];

@@ -112,6 +112,8 @@ export function remove(volume) {
   ask({ title: `Delete the volume ${volume.name}?`, content, confirm: "Delete", danger: true, action });
 }
 
+export const quotaOwner = (quota) => (quota.kind === "default" ? "each user" : `${quota.kind} ${quota.name || quota.id}`);
+
 /** Edits `quota`, or without one asks for a user or a group. */
 export function setQuota(volume, quota) {
   const texts = textsOf(quota);
@@ -122,13 +124,13 @@ export function setQuota(volume, quota) {
         ["group", "Group"],
       ],
     }),
-    field("owner", "Name or id", { required: true, hint: "A name is looked up on the dashboard's machine." }),
+    field("owner", "Name or id", { required: true, hint: "A name is looked up in the cluster, then on the dashboard's machine." }),
   ];
   const action = async (values) => {
     const whose = quota ? { kind: quota.kind, owner: quota.id } : { kind: values.kind, owner: values.owner.trim() };
     const changed = await post("/api/volumes/quota", { name: volume, ...whose, ...edited(values, texts) });
-    toast(`set the quota of ${changed.kind} ${changed.name || changed.id}`);
+    toast(`set the quota of ${quotaOwner(changed)}`);
   };
-  const title = quota ? `Quota of ${quota.kind} ${quota.name || quota.id}` : `Set a quota in ${volume}`;
+  const title = quota ? `Quota of ${quotaOwner(quota)}` : `Set a quota in ${volume}`;
   ask({ title, content: [owner, limitFields(texts)], confirm: "Save", action });
 }

@@ -126,11 +126,12 @@ function snapshotsOf(volume, signal) {
 }
 
 function quotasOf(volume, signal) {
+  const unnamed = (one) => (one.kind === "default" ? "each user" : one.id);
   const ownerOf = (one) =>
-    one.name ? [h("strong", {}, name(one.name)), " ", h("small", {}, one.id)] : h("strong", {}, one.id);
+    one.name ? [h("strong", {}, name(one.name)), " ", h("small", {}, one.id)] : h("strong", {}, unnamed(one));
   const edit = (one) =>
     button("Edit", () => changes.setQuota(volume, one), "small", {
-      "aria-label": `Edit the quota of ${one.kind} ${one.name || one.id}`,
+      "aria-label": `Edit the quota of ${changes.quotaOwner(one)}`,
     });
   const columns = [
     { title: "Owner", cell: ownerOf, value: (one) => `${one.name} ${one.id}` },

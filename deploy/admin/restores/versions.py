@@ -1,0 +1,164 @@
+"""The earlier versions of a file on a mount, from snapshots and the trash, and their restore."""
+
+import stat
+from collections.abc import Iterator
+from contextlib import suppress
+from pathlib import Path
+from typing import NamedTuple
+
+from ....client.fuse.st_ino import inode_of
+from ....fs.barriers import confined_mode
+from ....fs.escapes import on_one_line
+from ....fs.messages.trash import ACL_XATTR
+from ....fs.permissions import SUPERUSER
+from ....fs.process.quantities import format_size
+from ....fs.snapshot_inodes import is_in_snapshot, is_in_trash, split
+from ...terminal.console import local_time, shell_word
+from ...terminal.exits import Exit, Failure
+from ..snapshots.covering import coverage_of
+from . import trash
+from .exposure import guarded_at, guarded_from_path, optional_xattr
+from .file_operations import Granted, Status, copy_file, is_directory
+from .mount_files import MOUNT
+
+_WITH_CONTENT = stat.S_IFREG, stat.S_IFLNK
+
+
+class FileVersion(NamedTuple):
+    """One content of a file, which can be read at ``path``.
+
+    ``snapshot``: empty in the trash. ``saved_ns``: the time of that snapshot, or of the deletion.
+    ``mode``: the permissions that the file had. ``copies``: how many snapshots and deletions have
+    this content; the other fields describe the last of them.
+    """
+
+    path: Path
+    status: Status
+    snapshot: str
+    saved_ns: int
+    mode: int
+    deleter: str = ""
+    copies: int = 1
+    is_current: bool = False
+
+
+class FileHistory(NamedTuple):
+    """The versions of a file in the order of their first appearance, so that a new one changes no
+    number. ``denied``: the directories whose snapshots or trash the user may not search."""
+
+    versions: list[FileVersion]
+    denied: list[Path]
+
+
+def history_of(path: Path) -> FileHistory:
+    """The versions at a resolved path. Raises Failure if it is a directory, or in no mount."""
+    if is_directory(MOUNT, path):
+        word = shell_word(path)
+        raise Failure(
+            Exit.USAGE,
+            f"{path} is a directory: name a file, or see `tidefs snapshot list {word}` and"
+            f" `tidefs trash list {word}`",
+        )
+    deleted = trash.search(path)
+    covered = coverage_of(path)
+    found = [
+        FileVersion(one.path, one.status, one.name, one.created_ns, one.status.st_mode)
+        for one in covered.snapshots
+    ]
+    found += _in_trash(path, deleted)
+    found = [one for one in found if stat.S_IFMT(one.status.st_mode) in _WITH_CONTENT]
+    distinct: list[FileVersion] = []
+    for version in sorted(found, key=lambda version: version.saved_ns):
+        for at, known in enumerate(distinct):
+            if _is_same(known.path, known.status, version.path, version.status):
+                distinct[at] = version._replace(copies=known.copies + 1)
+                break
+        else:
+            distinct.append(version)
+    if (now := _status_now(path)) is not None:
+        distinct = [
+            one._replace(is_current=_is_same(one.path, one.status, path, now)) for one in distinct
+        ]
+    return FileHistory(distinct, [*dict.fromkeys([*covered.denied, *deleted.denied])])
+
+
+def _in_trash(path: Path, found: trash.FoundDeletions) -> Iterator[FileVersion]:
+    items = {str(item.path): item for item in found.items if item.original == path}
+    for entry in trash.listing(MOUNT, found._replace(items=[*items.values()])).entries:
+        item = items[entry.in_trash]
+        with suppress(FileNotFoundError):  # it was just purged
+            status = MOUNT.lstat(item.path)
+            deleter = trash.shown_deleter(entry)
+            yield FileVersion(item.path, status, "", entry.deleted_ns, item.entry.mode, deleter)
+
+
+def _status_now(path: Path) -> Status | None:
+    try:
+        return MOUNT.lstat(path)
+    except (FileNotFoundError, NotADirectoryError):
+        return None
+
+
+def _is_same(path: Path, status: Status, other: Path, other_status: Status) -> bool:
+    """Whether two files have the same content. Equal sizes and times do not prove that."""
+    kind = stat.S_IFMT(status.st_mode)
+    if (kind, status.st_size) != (stat.S_IFMT(other_status.st_mode), other_status.st_size):
+        return False
+    if kind == stat.S_IFREG and _state_of(status) == _state_of(other_status) is not None:
+        return True
+    try:
+        if kind == stat.S_IFLNK:
+            return MOUNT.readlink(path) == MOUNT.readlink(other)
+        return MOUNT.has_same_data(path, other)
+    except PermissionError:
+        return False
+
+
+def _state_of(status: Status) -> tuple[int, int] | None:
+    """The inode and its ctime, for a file in a snapshot. They spare reading an unchanged file once
+    for each snapshot."""
+    inode = inode_of(status.st_ino)
+    if inode is None or not is_in_snapshot(inode) or is_in_trash(inode):
+        return None
+    return split(inode)[1], status.st_ctime_ns
+
+
+def losses_of_restore(path: Path) -> list[str]:
+    """What ``restore`` would destroy."""
+    now = _status_now(path)
+    if now is None:
+        return []
+    when = local_time(now.st_mtime_ns)
+    return [
+        f"This replaces the present {on_one_line(str(path))} ({format_size(now.st_size)}, modified"
+        f" {when}). It moves to the trash, if its volume has one."
+    ]
+
+
+def restore(version: FileVersion, target: Path, *, replace: bool) -> bool:
+    """Copy a version to ``target``, and return whether the copy has lost permissions. The version
+    stays. Raises OSError; FileExistsError if the target exists, unless ``replace``."""
+    source = version.path
+    top = guarded_at(MOUNT, source)._replace(mode=stat.S_IMODE(version.mode))
+    if not version.snapshot and stat.S_ISREG(version.status.st_mode):
+        top = top._replace(acl=optional_xattr(MOUNT, source, ACL_XATTR))
+    above = guarded_from_path(MOUNT, source.parent), guarded_from_path(MOUNT, target.parent)
+    uid = MOUNT.user().uid
+    mode = confined_mode(top, *above, uid)
+    if uid not in (SUPERUSER, top.uid):  # the copy is this user's, and must not run as this user
+        mode &= ~(stat.S_ISUID | stat.S_ISGID)
+    if replace:
+        MOUNT.sync(target.parent)  # a file that the mount has not sent would miss the trash
+    granted = Granted(mode, top.acl)
+    copy_file(
+        MOUNT,
+        source,
+        target,
+        version.status,
+        linked=None,
+        replace=replace,
+        as_mv=True,
+        granted=granted,
+    )
+    MOUNT.sync(target.parent)
+    return mode != top.mode and stat.S_ISREG(version.status.st_mode)
