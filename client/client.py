@@ -26,6 +26,7 @@ from ..fs.messages.hello import ANY_CLUSTER
 from ..fs.ports import Ports
 from ..fs.ports.disk import Disk, NoDescriptorError
 from .feed.closes import FeedLink
+from .ids.follower import IdFollower
 from .journal.client_journals import ClientJournals
 from .journal.directory import JournalFiles
 from .journal.entries import Author
@@ -147,7 +148,9 @@ class Client:
         vfs: Vfs,
         disconnection: Disconnection | None,
         journaling: ClientJournals | None,
+        ids: IdFollower,
     ) -> None:
+        self.ids = ids
         self.journals = journaling
         self.disconnection = disconnection
         self.meta = foundation.meta
@@ -184,6 +187,15 @@ class Client:
             space = "free space on the chunkservers: delete files or add a disk"
         waits_for = self.trouble or space or ", ".join(self._connections.busy)
         return WriteBackState(self.vfs.unwritten_bytes, waits_for)
+
+    async def follow_ids(self) -> None:
+        """Get the id map, and keep it current. Stops the client if that fails with a TideError."""
+        try:
+            await self.ids.start(MOUNT_CONNECT_TIMEOUT_MS)
+        except BaseException:
+            await self.stop()
+            raise
+        self.tasks.start_soon(self.ids.run)
 
     async def send_left_journals(self) -> None:
         """Send what earlier mounts have left, so that programs find it. After a while, or without
@@ -439,6 +451,7 @@ def assemble(
     )
     vfs = _saving_vfs(environment, foundation)
     starter.start_soon(vfs.run)
+    ids = IdFollower(meta, None if local is None else ports.disk)
     if local is not None and servers is not None and containers is not None:
         assert overview is not None
         sessions = ReintegrationSessions(ports, identity, options, tasks, meta)
@@ -474,8 +487,8 @@ def assemble(
         disconnection = Disconnection(
             local, servers, containers, sender, hoard, overview, guarded, sessions
         )
-        return Client(foundation, connections, chunks, vfs, disconnection, journals)
-    return Client(foundation, connections, chunks, vfs, None, journals)
+        return Client(foundation, connections, chunks, vfs, disconnection, journals, ids)
+    return Client(foundation, connections, chunks, vfs, None, journals, ids)
 
 
 def mount_parts(

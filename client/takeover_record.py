@@ -15,7 +15,9 @@ from ..fs.attributes import Attributes
 from ..fs.messages.feed import Event
 from ..fs.messages.locations import ChunkLocation
 from ..fs.messages.locks import SetLock
+from ..fs.messages.own_access import OwnAccess
 from ..fs.messages.referrals import Contact, Location
+from .ids.id_map import UNMAPPED, IdMap
 
 Ranges = list[tuple[int, int]]
 """Byte ranges, each with its start and its end."""
@@ -45,6 +47,7 @@ class LinkRecord(Struct):
     session: SessionRecord | None
     skew_ns: int = 0
     """See ``LeaderClock``."""
+    access: OwnAccess | None = None
 
 
 class HolderRecord(Struct, array_like=True):
@@ -282,6 +285,7 @@ class ClientRecord(Struct):
     whole_files: WholeFilesRecord | None = None
     offline: OfflineRecord | None = None
     unsent: UnsentRecord | None = None
+    ids: IdMap = UNMAPPED
 
 
 # --- the kernel

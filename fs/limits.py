@@ -414,6 +414,9 @@ MEMBER_ALIVE_MS = 1_000
 
 # --- Referrals, and moves of volumes ---
 
+PEOPLE_POLL_MS = 5_000
+"""The interval at which a shared machine pairs its accounts with the cluster's users again."""
+
 REFERRAL_WAIT_MS = 1_000
 """A mount waits this long for the attributes of a linked volume, and then shows the last known."""
 REFERRAL_RESOLVE_MS = 1_000

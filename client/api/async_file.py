@@ -31,7 +31,7 @@ from .errors import os_error, os_errors
 from .fence import renew_session
 from .permissions import is_superuser
 from .pieces import view_of
-from .results import Stat, stat_of
+from .results import Stat
 from .tree import ConnectedTree
 
 if TYPE_CHECKING:
@@ -190,7 +190,9 @@ class AsyncFile(trio.abc.AsyncResource):
         return self._file.size if self._appends else offset + len(view)
 
     async def _write(self, offset: int, view: memoryview) -> None:
-        write = partial(self._vfs.write, kill_privileges=not is_superuser(), owner=PROCESS)
+        write = partial(
+            self._vfs.write, kill_privileges=not is_superuser(self._cluster.ids), owner=PROCESS
+        )
         for at in range(0, len(view), API_REQUEST_MAX_BYTES):
             if at:
                 await trio.lowlevel.checkpoint()  # lets the write-behind proceed
@@ -232,12 +234,12 @@ class AsyncFile(trio.abc.AsyncResource):
         self._check()
         with os_errors(self.name):
             known = await settled(self._vfs.getattr(self._inode, self._handle))
-        return stat_of(known.attributes, self._cluster.inode_base)
+        return self._cluster.stat_of(known.attributes)
 
     async def truncate(self, size: int | None = None) -> int:
         """Cut or extend the file to ``size``, by default to the position. Returns the size."""
         size = self._position if size is None else checked_offset(size, self.name)
-        new = NewAttributes(size=size, kill_privileges=not is_superuser())
+        new = NewAttributes(size=size, kill_privileges=not is_superuser(self._cluster.ids))
         async with self._changing():
             await settled(self._vfs.setattr(self._inode, new, self._handle))
         return size

@@ -18,11 +18,10 @@ from .permissions import (
     UNCHANGED,
     check_chown,
     check_owner,
-    current_user,
     is_in_group,
     visible_xattrs,
 )
-from .results import NS_PER_S, Stat, stat_of
+from .results import NS_PER_S, Stat
 from .tree import ConnectedTree
 
 ID_END = (1 << 32) - 1
@@ -35,7 +34,7 @@ async def stat(tree: ConnectedTree, path: AnyPath, *, follow_symlinks: bool = Tr
     vfs = place.cluster.clients.opened(tree.mode_at(place)) if found.kind is Kind.FILE else None
     if vfs is not None and vfs is not place.cluster.vfs and vfs.unwritten_bytes:
         found = (await settled(vfs.getattr(found.inode, None))).attributes
-    return stat_of(found, place.cluster.inode_base)
+    return place.cluster.stat_of(found)
 
 
 async def lstat(tree: ConnectedTree, path: AnyPath) -> Stat:
@@ -84,8 +83,8 @@ async def chmod(tree: ConnectedTree, path: AnyPath, mode: int) -> None:
     mode = bits.S_IMODE(mode)
     place = await _changeable(tree, path)
     found = place.existing()
-    check_owner(found)
-    if not is_in_group(found.gid):
+    check_owner(place.cluster.user, found)
+    if not is_in_group(place.cluster.user, found.gid):
         mode &= ~bits.S_ISGID
     await _change(place, NewAttributes(mode=mode))
 
@@ -98,8 +97,9 @@ async def chown(
         raise TideError(Code.INVALID, "an id is -1 or a 32-bit number")
     place = await _changeable(tree, path, follow_symlinks=follow_symlinks)
     found = place.existing()
-    check_chown(found, uid, gid)
-    owner, group = (None if number == UNCHANGED else int(number) for number in (uid, gid))
+    uid, gid = place.cluster.ids.cluster_uid(int(uid)), place.cluster.ids.cluster_gid(int(gid))
+    check_chown(place.cluster.user, found, uid, gid)
+    owner, group = (None if number == UNCHANGED else number for number in (uid, gid))
     await _change(place, NewAttributes(uid=owner, gid=group))
 
 
@@ -120,11 +120,11 @@ async def utime(
     place = await _changeable(tree, path, follow_symlinks=follow_symlinks)
     found = place.existing()
     if ns is not None:
-        check_owner(found)
+        check_owner(place.cluster.user, found)
         atime_ns, mtime_ns = map(operator.index, ns)
         await _change(place, NewAttributes(atime_ns=atime_ns, mtime_ns=mtime_ns))
         return
-    if not current_user().owns(found):
+    if not place.cluster.user.owns(found):
         await place.cluster.permissions.check(WRITE, found)
     await _change(place, NewAttributes(atime_now=True, mtime_now=True))
 
@@ -145,7 +145,8 @@ async def getxattr(tree: ConnectedTree, path: AnyPath, attribute: str | bytes) -
     await place.cluster.permissions.check_xattr(READ, found, name)
     if name == MODE_XATTR:
         return (tree.mode_at(place) or DEFAULT_MODE).encode()
-    return await settled(place.cluster.vfs.getxattr(found.inode, name))
+    value = await settled(place.cluster.vfs.getxattr(found.inode, name))
+    return place.cluster.ids.local_acl(value) if name in acl.NAMES else value
 
 
 async def listxattr(tree: ConnectedTree, path: AnyPath) -> list[str]:
@@ -153,7 +154,7 @@ async def listxattr(tree: ConnectedTree, path: AnyPath) -> list[str]:
     place = await tree.walk(path)
     found = place.existing()
     names = await settled(place.cluster.vfs.listxattr(found.inode)) if found.has_xattrs else []
-    return [os.fsdecode(name) for name in visible_xattrs(names)]
+    return [os.fsdecode(name) for name in visible_xattrs(place.cluster.user, names)]
 
 
 async def setxattr(
@@ -169,11 +170,13 @@ async def setxattr(
     if name == acl.DEFAULT and found.kind is not Kind.DIRECTORY:
         raise TideError(Code.ACCESS_DENIED, "only a directory has a default ACL")
     await place.cluster.permissions.check_xattr(WRITE, found, name)
-    kills = name == acl.ACCESS and not is_in_group(found.gid)
+    if name in acl.NAMES:
+        value = place.cluster.ids.cluster_acl(value)
+    kills = name == acl.ACCESS and not is_in_group(place.cluster.user, found.gid)
     async with place.cluster.changing(found.inode):
         await settled(
             place.cluster.vfs.setxattr(
-                found.inode, name, value, flags, kill_set_group_id=kills, uid=os.geteuid()
+                found.inode, name, value, flags, kill_set_group_id=kills, uid=place.cluster.user.uid
             )
         )
 
@@ -184,4 +187,4 @@ async def removexattr(tree: ConnectedTree, path: AnyPath, attribute: str | bytes
     found = place.existing()
     await place.cluster.permissions.check_xattr(WRITE, found, name)
     async with place.cluster.changing(found.inode):
-        await settled(place.cluster.vfs.removexattr(found.inode, name, uid=os.geteuid()))
+        await settled(place.cluster.vfs.removexattr(found.inode, name, uid=place.cluster.user.uid))

@@ -101,3 +101,10 @@ class Clients:
             for client in self._by_mode.values():
                 nursery.start_soon(close, client)
         return failures
+
+
+async def open_clients(opener: Callable[[Mode], Awaitable[Client]], fence: Fence) -> Clients:
+    """Open the first client of a cluster. Its id map serves all modes."""
+    own = await opener(CLOSE_TO_OPEN)
+    await own.follow_ids()
+    return Clients(own, opener, fence)

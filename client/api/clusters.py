@@ -13,11 +13,13 @@ from ...fs.attributes import Attributes, referral_epoch
 from ...fs.errors import Code, TideError
 from ...fs.limits import API_CLOSE_UNREACHABLE_MS
 from ...fs.messages.referrals import GetReferral, Location, Referral
+from ...fs.permissions import User
 from ...fs.round_trip import LINK_ROUND_TRIPS
+from ..ids.id_map import IdMap
 from .clients import Clients
 from .fence import Fence
-from .permissions import Permissions
-from .results import inode_base_of
+from .permissions import Permissions, current_user
+from .results import Stat, inode_base_of, stat_of
 
 POLL_MS = 100
 
@@ -30,10 +32,30 @@ class ConnectedCluster:
         self.vfs = clients.own.vfs
         self.id = clients.own.cluster
         self.inode_base = 0 if is_home else inode_base_of(self.id)
-        self.permissions = Permissions(self.vfs.getxattr, read_only=read_only)
+        self._follower = follower = clients.own.ids
+        access = follower.access
+        self.permissions = Permissions(
+            self.vfs.getxattr,
+            is_read_only=lambda: read_only or access.now.read_only,
+            user=lambda: current_user(follower.ids),
+        )
         self.resources: dict[trio.abc.AsyncResource, None] = {}
         """The files that the end of the connection must close."""
         self._locks: WeakValueDictionary[int, trio.Lock] = WeakValueDictionary()
+
+    @property
+    def ids(self) -> IdMap:
+        """The current id map."""
+        return self._follower.ids
+
+    @property
+    def user(self) -> User:
+        """The calling user, with the cluster's ids."""
+        return current_user(self.ids)
+
+    def stat_of(self, attributes: Attributes) -> Stat:
+        """The attributes of an inode for the application."""
+        return stat_of(attributes, self.inode_base, self.ids)
 
     def changing(self, inode: int) -> trio.Lock:
         """The lock that the kernel holds while it writes to an inode or changes its attributes

@@ -17,7 +17,7 @@ from ...fs.permissions import READ, SEARCH
 from .errors import MovedError, os_errors
 from .names import removable_place, remove_entry
 from .paths import AnyPath, PathDirectory, cross
-from .results import DirEntry, stat_of
+from .results import DirEntry
 from .tree import ConnectedTree
 
 POSITION_END = 1 << 64
@@ -93,14 +93,14 @@ class Scan:
 
     async def _next_page(self) -> list[DirEntry]:
         shown = self.directory.cluster.with_local_writes
-        base = self.directory.cluster.inode_base
+        stat_of = self.directory.cluster.stat_of
         with os_errors(self.path):
             return [
                 DirEntry(
                     self.path,
                     entry.name,
                     entry.cookie,
-                    stat_of(shown(entry.attributes), base) if self.may_search else None,
+                    stat_of(shown(entry.attributes)) if self.may_search else None,
                 )
                 for entry in await self.next_raw_page()
             ]

@@ -38,7 +38,9 @@ async def mkdir(tree: ConnectedTree, path: AnyPath, mode: int = 0o777) -> None:
     await place.cluster.permissions.check_create(place.directory)
     mode &= DIRECTORY_MODE_BITS
     await settled(
-        place.cluster.vfs.mkdir(place.directory.inode, place.name, mode, current_caller())
+        place.cluster.vfs.mkdir(
+            place.directory.inode, place.name, mode, current_caller(place.cluster.ids)
+        )
     )
 
 
@@ -72,7 +74,9 @@ async def symlink(tree: ConnectedTree, target: AnyPath, path: AnyPath) -> None:
     place = await _free_place(tree, path)
     await place.cluster.permissions.check_create(place.directory)
     await settled(
-        place.cluster.vfs.symlink(place.directory.inode, place.name, text, current_caller())
+        place.cluster.vfs.symlink(
+            place.directory.inode, place.name, text, current_caller(place.cluster.ids)
+        )
     )
 
 
@@ -82,7 +86,9 @@ async def readlink(tree: ConnectedTree, path: AnyPath) -> str:
     found = place.existing()
     if found.kind is not Kind.SYMLINK:
         raise TideError(Code.INVALID, "not a symbolic link")
-    return os.fsdecode(await settled(place.cluster.vfs.readlink(found.inode, os.geteuid())))
+    return os.fsdecode(
+        await settled(place.cluster.vfs.readlink(found.inode, place.cluster.user.uid))
+    )
 
 
 async def link(tree: ConnectedTree, source: AnyPath, destination: AnyPath) -> None:
@@ -138,7 +144,7 @@ async def remove_entry(
     """Remove a name that was looked up."""
     await cluster.permissions.check_remove(directory, found, as_directory=as_directory)
     removal = cluster.vfs.rmdir if as_directory else cluster.vfs.unlink
-    await settled(removal(directory.inode, name, Actor(os.getpid(), os.geteuid())))
+    await settled(removal(directory.inode, name, Actor(os.getpid(), cluster.user.uid)))
 
 
 async def rename(
@@ -166,7 +172,7 @@ async def rename(
     await _check_rename(old, new, moved)
     flags = RenameFlags.NOREPLACE if if_absent else RenameFlags.NONE
     names = old.directory.inode, old.name, new.directory.inode, new.name
-    await settled(old.cluster.vfs.rename(*names, int(flags), os.geteuid()))
+    await settled(old.cluster.vfs.rename(*names, int(flags), old.cluster.user.uid))
 
 
 async def _check_same_cluster(

@@ -117,7 +117,8 @@ async def _open_inode(
     vfs = await place.cluster.clients.vfs_for(tree.mode_at(place))
     if flags & os.O_TRUNC:
         async with place.cluster.changing(inode):
-            opened = await settled(vfs.open(inode, flags, kill_privileges=not is_superuser()))
+            kills = not is_superuser(place.cluster.ids)
+            opened = await settled(vfs.open(inode, flags, kill_privileges=kills))
     else:
         opened = await settled(vfs.open(inode, flags))
     is_coherent = not tree.mode_at(place) and not is_in_snapshot(inode)
@@ -130,8 +131,8 @@ async def _create(
     vfs = await place.cluster.clients.vfs_for(tree.mode_at(place))
     directory = place.directory
     what = directory.inode, place.name
-    mode = creation_mode(directory, permissions)
-    caller = current_caller()
+    mode = creation_mode(place.cluster.user, directory, permissions)
+    caller = current_caller(place.cluster.ids)
     if vfs is not place.cluster.vfs:  # one client has the names, so no other holds their leases
         made = await settled(place.cluster.vfs.mknod(*what, Kind.FILE, mode, 0, caller))
         return await _open_inode(tree, place, made.attributes.inode, flags & ~os.O_TRUNC, name)

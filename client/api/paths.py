@@ -216,7 +216,7 @@ class Walker:
             return None
         if self._leased is None:
             vfs = await home.clients.vfs_for(LEASING_MODE)
-            self._leased = _Leased(vfs, Permissions(vfs.getxattr, read_only=True))
+            self._leased = _Leased(vfs, Permissions(vfs.getxattr, user=lambda: home.user))
         walk = _Walk(self._clusters, path, self._leased, follows=self._follows)
         try:
             place = await walk.run(root, follow)
@@ -320,7 +320,7 @@ class _Walk:
         if not self._names:
             cluster.permissions.check_follow(directory, link)
         vfs = (self._leased or cluster).vfs
-        target = encoded(await settled(vfs.readlink(link.inode, os.geteuid())))
+        target = encoded(await settled(vfs.readlink(link.inode, cluster.user.uid)))
         self._has_slash |= not self._names and target.endswith(b"/")
         self._names.extendleft(reversed(_names_in(target)))
         self._ahead.clear()

@@ -8,6 +8,7 @@ from typing import NamedTuple
 from ...fs.attributes import Attributes
 from ..fuse.st_ino import folded, st_ino_of
 from ..fuse.translation import FORMAT_BITS, blocks_of
+from ..ids.id_map import UNMAPPED, IdMap
 
 NS_PER_S = 10**9
 _INODE_END = 1 << 64
@@ -73,14 +74,14 @@ def version_of(attributes: Attributes, inode_base: int) -> str:
     return f"{inode_base + attributes.inode:x}-{attributes.data_version:x}"
 
 
-def stat_of(attributes: Attributes, inode_base: int = 0) -> Stat:
-    """The attributes as a mount shows them."""
+def stat_of(attributes: Attributes, inode_base: int = 0, ids: IdMap = UNMAPPED) -> Stat:
+    """The attributes in the form of stat(2)."""
     return Stat(
         FORMAT_BITS[attributes.kind] | attributes.mode,
         folded(inode_base + attributes.inode) if inode_base else st_ino_of(attributes.inode),
         attributes.links,
-        attributes.uid,
-        attributes.gid,
+        ids.local_uid(attributes.uid),
+        ids.local_gid(attributes.gid),
         attributes.size,
         blocks_of(attributes),
         attributes.device,

@@ -30,7 +30,7 @@ async def create_snapshot(tree: ConnectedTree, path: AnyPath, name: str) -> Snap
     directory = place.existing_directory()
     place.cluster.permissions.check_writable()
     nonce = tree.randomness.bytes(NONCE_BYTES)
-    request = CreateOwnSnapshot(directory.inode, os.geteuid(), os.fsencode(name), nonce)
+    request = CreateOwnSnapshot(directory.inode, place.cluster.user.uid, os.fsencode(name), nonce)
     return _snapshot_of(path, await place.cluster.vfs.core.meta.call(request))
 
 
@@ -60,5 +60,5 @@ async def remove_snapshot(
         raise TideError(Code.NO_ENTRY)
     loss = f"This deletes the snapshot {os.fsdecode(name)} of {os.fsdecode(path)}."
     require_consent([on_one_line(loss)], yes=yes)
-    request = RemoveOwnSnapshot(directory.inode, os.geteuid(), os.fsencode(name))
+    request = RemoveOwnSnapshot(directory.inode, place.cluster.user.uid, os.fsencode(name))
     await place.cluster.vfs.core.meta.call(request)

@@ -34,7 +34,7 @@ from .opening import FILE_PERMISSIONS, checked_file, open_original, place_to_cre
 from .paths import AnyPath, ResolvedPath
 from .permissions import creation_mode, current_caller, inherited_mode, is_in_group, is_superuser
 from .pieces import view_of
-from .results import Stat, stat_of, version_of
+from .results import Stat, version_of
 from .tree import ConnectedTree
 
 if TYPE_CHECKING:
@@ -164,7 +164,7 @@ class AsyncStagedFile(AsyncFile):
             await self.aclose()
             raise
         self._start_closing()
-        return stat_of(named, self._cluster.inode_base)
+        return self._cluster.stat_of(named)
 
     async def aclose(self) -> None:
         """Delete the file, unless it was committed. After a brief wait, that continues in the
@@ -226,7 +226,7 @@ class AsyncStagedFile(AsyncFile):
         expected = (0, 0) if self._goal.if_version is None else (old.inode, old.data_version)
         core = self._vfs.core
         request = Replace(self._inode, place.directory.inode, place.name, *expected)
-        reply = await core.meta.call(request, Actor(uid=os.geteuid()).payload())
+        reply = await core.meta.call(request, Actor(uid=self._cluster.user.uid).payload())
         core.metadata.absorb(reply.attributes, own=True)
         core.metadata.lost_name(reply.displaced)
         return reply.attributes
@@ -235,8 +235,8 @@ class AsyncStagedFile(AsyncFile):
         """Take over the owner, group, mode and ACL of the replaced file, where the user may."""
         vfs = self._vfs
         own = self._attributes
-        uid = old.uid if is_superuser() else own.uid
-        gid = old.gid if is_in_group(old.gid) else own.gid
+        uid = old.uid if is_superuser(self._cluster.ids) else own.uid
+        gid = old.gid if is_in_group(self._cluster.user, old.gid) else own.gid
         mode = None
         if self._goal.permissions is None:
             mode = inherited_mode(old.mode, old.gid, gid)
@@ -266,8 +266,12 @@ async def stage(
     goal = _Goal(os.fsdecode(path), if_absent, if_version, permissions)
     place = await goal.place(tree)
     directory = place.directory
-    mode = creation_mode(directory, FILE_PERMISSIONS if permissions is None else permissions)
-    creating = place.cluster.vfs.tmpfile(directory.inode, mode, os.O_RDWR, current_caller())
+    mode = creation_mode(
+        place.cluster.user, directory, FILE_PERMISSIONS if permissions is None else permissions
+    )
+    creating = place.cluster.vfs.tmpfile(
+        directory.inode, mode, os.O_RDWR, current_caller(place.cluster.ids)
+    )
     made, opened = await settled(creating)
     file = AsyncStagedFile(tree, place.cluster, made.attributes, opened.handle, goal)
     try:

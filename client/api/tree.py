@@ -17,7 +17,7 @@ from ..client import Client
 from ..modes import Mode
 from ..salvage.changes import quoted
 from ..salvage.record import first_names
-from .clients import CLOSE_TO_OPEN, Clients
+from .clients import Clients, open_clients
 from .clusters import Clusters, ConnectedCluster, MemberOpener
 from .errors import os_error
 from .fence import Fence
@@ -206,7 +206,7 @@ async def open_tree(
 
 async def _clients(open_client: Callable[[Mode], Awaitable[Client]]) -> Clients:
     try:
-        return Clients(await open_client(CLOSE_TO_OPEN), open_client, Fence())
+        return await open_clients(open_client, Fence())
     except TideError as error:
         raise os_error(error) from error
 

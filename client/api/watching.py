@@ -16,7 +16,6 @@ from ..feed.reader import FeedReader, open_feed, vacates_path
 from .clusters import ConnectedCluster
 from .errors import closed_error, os_errors
 from .paths import AnyPath
-from .permissions import current_user
 from .tree import ConnectedTree
 
 
@@ -118,7 +117,7 @@ async def watch(
             directory.inode,
             recursive=recursive,
             since=since,
-            user=current_user(),
+            user=place.cluster.user,
         )
     except TideError as error:
         if error.code is Code.INVALID and since is not None:

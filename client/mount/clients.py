@@ -34,6 +34,7 @@ from ..fuse.callers import ProcessesDirectory
 from ..fuse.directory_modes import CONNECTED_MODE
 from ..fuse.kernel_driver import MountTarget
 from ..fuse.logged_device import AccessSink
+from ..ids.mapped_vfs import MappedVfs
 from ..modes import Mode, mode_named
 from ..options import MountOptions
 from ..salvage.record import record_of
@@ -42,7 +43,6 @@ from ..servers.counters import Counters
 from ..servers.disk_cache import DiskCache
 from ..takeover_record import client_name
 from ..vfs.interface import FileSystem, KernelCaches
-from ..vfs.vfs import Vfs
 from ..wholefile.cache_dir import (
     LockedDirectory,
     cache_directory,
@@ -236,6 +236,7 @@ class Clients:
                 disk_cache=self.disk_cache,
                 journals=self.journals,
             )
+            await client.follow_ids()
             if mode.disconnects and mode is request.options.mode:
                 await _compare(client, ports, request)
             self._closing.push(opening.pop_all())
@@ -250,7 +251,8 @@ class Clients:
         of a predecessor has its own replay."""
         options = self._request.options
         is_replaying = client.journals is not None and client.journals.inherited is not None
-        if not (options.read_only or options.snapshot or is_replaying):
+        is_read_only = options.read_only or client.meta.access.now.read_only
+        if not (is_read_only or options.snapshot or is_replaying):
             await client.send_left_journals()
 
     def add(self, client: Client, member: str, directory: LockedDirectory | None) -> None:
@@ -300,7 +302,7 @@ class Clients:
         if (parts := client.disconnection) is not None:
             self.notifier.watch(parts.local, parts.reintegration.pauses)
 
-    async def _open_mode(self, name: str, kernel: KernelCaches) -> Vfs:
+    async def _open_mode(self, name: str, kernel: KernelCaches) -> FileSystem:
         """Open a client for one more mode. On a hard mount this waits for the servers."""
         mode = mode_named(name)
         while True:
@@ -317,7 +319,7 @@ class Clients:
                 break
         client.vfs.kernel = kernel
         log.info("opened a client for directories in mode %s", name)
-        return client.vfs
+        return served_vfs(client)
 
     def target(
         self, snapshot: Attributes | None, access_log: AccessSink | None
@@ -332,18 +334,19 @@ class Clients:
         )
         if snapshot is not None:
             view = SnapshotView(vfs, snapshot, options.snapshot)
-            return view, target._replace(root=snapshot.inode)
+            return served_vfs(self.own, view), target._replace(root=snapshot.inode)
         if request.trace_path:  # one vfs serves everything, so that the trace misses nothing
             file = self._closing.enter_context(
                 open(request.trace_path, "xb", 0, opener=private_files.opener)  # noqa: SIM115
             )
             recorder = CallRecorder(vfs, TraceFile(file, self.ports_in("/").clock))
             target = target._replace(root=request.root, sync_extent=recorder.fsync)
-            return cast("FileSystem", recorder), target
+            return served_vfs(self.own, cast("FileSystem", recorder)), target
         # A mode that was given as an option overrides those of directories.
         open_mode = None if options.is_mode_asked else self._open_mode
         clusters = None if request.resolver is None else _MemberClients(self, options.timeout_ms)
-        return vfs, target._replace(root=request.root, open_mode=open_mode, clusters=clusters)
+        target = target._replace(root=request.root, open_mode=open_mode, clusters=clusters)
+        return served_vfs(self.own), target
 
     def use_caches(self, caches: KernelCaches) -> None:
         """Give the own vfs the kernel's caches. Those of a snapshot end only with a lease."""
@@ -381,7 +384,8 @@ class _MemberClients:
         self._members = clients.members
 
     async def locate(self, home: FileSystem, referral: int) -> Location:
-        meta = next(client.meta for client in self._clients.home if client.vfs is home)
+        assert isinstance(home, MappedVfs)
+        meta = next(client.meta for client in self._clients.home if client.vfs.core is home.core)
         return (await meta.call(GetReferral(referral))).location
 
     def attach(self, location: Location, parent: int, name: bytes) -> None:
@@ -396,7 +400,7 @@ class _MemberClients:
         client = await self._clients.open(mode_named(mode), cluster)
         client.vfs.kernel = kernel
         log.info("opened a client for the member cluster %s in mode %s", member.contact.name, mode)
-        return client.vfs
+        return served_vfs(client)
 
     def contact(self, cluster: str) -> Contact:
         member = self._members[cluster]
@@ -432,6 +436,11 @@ class _MemberClients:
             member.failures[location.root] = error.copy()
             if before is None or before.code is not error.code:
                 log.warning("volume %s of %s: %s", location.volume, member.contact.name, error)
+
+
+def served_vfs(client: Client, view: FileSystem | None = None) -> FileSystem:
+    """What a driver gets of a client: its vfs, or a view of that, with local ids."""
+    return cast("FileSystem", MappedVfs(view or client.vfs, client.vfs.core, client.ids))
 
 
 def _has_unsent(client: Client) -> bool:

@@ -22,12 +22,12 @@ from ..fuse.member_roots import Root
 from ..fuse.nodeids import INODE_MASK, mode_of, node_in
 from ..fuse.served_mode import ServedMode
 from ..fuse.translation import is_removal
+from ..ids.mapped_vfs import MappedVfs
 from ..servers.future import settled, then
 from ..servers.maybe_awaitable import MaybeAwaitable
 from ..servers.metaserver import MetaClient
 from ..vfs.core import Core
 from ..vfs.interface import Known
-from ..vfs.vfs import Vfs
 from .backlog import Names
 
 
@@ -289,5 +289,5 @@ def _mount_wide(served: ServedMode, attributes: Attributes) -> Attributes:
 
 
 def _core(served: ServedMode) -> Core:
-    assert isinstance(served.vfs, Vfs), "only a snapshot has another file system"
+    assert isinstance(served.vfs, MappedVfs), "the mode has a client"
     return served.vfs.core

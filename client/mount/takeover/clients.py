@@ -106,6 +106,7 @@ def export(client: Client, served: ServedMode, released: Collection[int]) -> Cli
         core.mode.name, client.cluster, client.meta.export(), client.chunks.sequence, vfs
     )
     record.offline = offline
+    record.ids = client.ids.ids
     if isinstance(contents, WholeFiles):
         record.store, record.whole_files = whole_files_takeover.export(core, contents)
     if unsent.is_cut_off(client):
@@ -211,6 +212,8 @@ async def inherit(
     )
     client = assemble(ports, identity, options, foundation, deferred, inherited=record.offline)
     client.chunks.sequence = record.write_sequence
+    client.ids.ids = record.ids
+    deferred.start_soon(client.ids.run)
     reopen: vfs_takeover.Reopen = vfs_takeover.reopen_paged
     if isinstance(client.vfs.contents, WholeFiles) and record.whole_files is not None:
         reopen = whole_files_takeover.inherit(client.vfs.contents, record.whole_files)

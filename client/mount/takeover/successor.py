@@ -36,7 +36,7 @@ from ...takeover_record import InotifyRecord, MountRecord, client_name
 from ...wholefile.cache_dir import LockedDirectory, directory_of
 from ...wholefile.takeover import open_containers_of
 from .. import installation, sd_notify, status_file
-from ..clients import Clients
+from ..clients import Clients, served_vfs
 from ..point import own_mount_on
 from ..request import MountRequest, TakenOver, Takeover
 from . import clients as clients_takeover
@@ -344,7 +344,7 @@ async def adopt(
     driver = KernelDriver(successor.device, file_system, target, skips_opens=offer.skips_opens)
     clients.use_caches(driver.caches)
     containers = inherited[request.options.mode.name].containers
-    by_name = {clients.name_of(other): other.vfs for other in others}
+    by_name = {clients.name_of(other): served_vfs(other) for other in others}
     driver_takeover.inherit(
         driver,
         record.driver,
@@ -352,8 +352,8 @@ async def adopt(
         {} if containers is None else containers.index.by_path(),
         open_containers_of(own.vfs.core),
     )
-    for name, vfs in by_name.items():
-        vfs.kernel = driver.modes.by_name[name].caches
+    for other in others:
+        other.vfs.kernel = driver.modes.by_name[clients.name_of(other)].caches
 
     for client in inherited.values():
         client.open_journal()

@@ -112,7 +112,7 @@ class Cloning:
         async def getxattr(inode: int, name: bytes) -> bytes:
             return (await self._meta.call(GetXattr(inode, name))).value
 
-        permissions = Permissions(getxattr, read_only=False)
+        permissions = Permissions(getxattr, user=lambda: self._user)
         if not await permissions.allows(SEARCH, source):
             cause = f"you may not search {self._order.source}"
         elif not await permissions.allows(WRITE | SEARCH, parent):

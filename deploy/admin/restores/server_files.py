@@ -65,7 +65,7 @@ class ServerPaths:
         self.leader = leader
         self.permissions: Permissions | None = None
         if as_user and not is_superuser():
-            self.permissions = Permissions(self._getxattr, read_only=False)
+            self.permissions = Permissions(self._getxattr)
         self._known: dict[Path, Attributes] = {}
         """Directories, inodes in snapshots, and the files that this restore is creating."""
         self._tops: set[Path] = set()
@@ -263,7 +263,7 @@ class ServerFiles:
         found = await self._paths.known(path)
         call = self._paths.leader_of(path).call
         names = (await call(meta.ListXattrs(found.inode))).names if found.has_xattrs else []
-        return names if self._checks is None else rules.visible_xattrs(names)
+        return names if self._checks is None else rules.visible_xattrs(self.user(), names)
 
     @_blocking
     async def getxattr(self, path: Path, name: bytes) -> bytes:
@@ -345,7 +345,7 @@ class ServerFiles:
     async def _chown(self, path: Path, uid: int, gid: int) -> None:
         found = await self._paths.known(path)
         if self._checks is not None:
-            rules.check_chown(found, uid, gid)
+            rules.check_chown(self.user(), found, uid, gid)
         owner = None if uid in (rules.UNCHANGED, found.uid) else uid
         group = None if gid in (rules.UNCHANGED, found.gid) else gid
         if (owner, group) != (None, None):
@@ -357,8 +357,8 @@ class ServerFiles:
     ) -> None:
         found = await self._paths.known(path)
         if self._checks is not None:
-            rules.check_owner(found)
-            if mode is not None and not rules.is_in_group(found.gid):
+            rules.check_owner(self.user(), found)
+            if mode is not None and not rules.is_in_group(self.user(), found.gid):
                 mode &= ~stat.S_ISGID
         atime, mtime = (None, None) if times is None else (times.st_atime_ns, times.st_mtime_ns)
         request = meta.SetAttributes(found.inode, mode, atime_ns=atime, mtime_ns=mtime)

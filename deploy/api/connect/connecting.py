@@ -21,7 +21,7 @@ from typing import TYPE_CHECKING, NamedTuple, Self
 import trio
 
 from ....client.api.async_file_system import AsyncFileSystem
-from ....client.api.clients import CLOSE_TO_OPEN, Clients, options_for
+from ....client.api.clients import CLOSE_TO_OPEN, Clients, open_clients, options_for
 from ....client.api.clusters import ConnectedCluster, ConnectedMember
 from ....client.api.connection import BlockingConnection
 from ....client.api.errors import connection_errors, os_error, os_errors
@@ -372,7 +372,7 @@ class _Connector:
         self.limits = Limits()
         if target.cluster is None:
             self.limits = Keyring(keyring_directory()).limits(addresses)
-        self.read_only = settings.read_only or self.limits.read_only
+        self.read_only = settings.read_only
         self.ports = ports = real_ports()
         self._settings = settings
         self._caches = caches
@@ -458,7 +458,7 @@ class _Connector:
         tasks: trio.Nursery = await nursery.start(hold_tasks)
         opener = partial(self.open_client, tasks)
         try:
-            return Clients(await opener(CLOSE_TO_OPEN), opener, fence)
+            return await open_clients(opener, fence)
         except BaseException:
             tasks.cancel_scope.cancel()
             raise

@@ -264,7 +264,6 @@ def mount(
     if takeover:
         point = find(mount_point)[0]
         check_successor(options.cache_directory, point)
-        options = options._replace(read_only=options.read_only or limits.read_only)
         options = _with_access_log(options, access_log, point)
         if foreground:
             take_over(source, point, options, words, ready_descriptor)
@@ -281,7 +280,7 @@ def mount(
     known = None if root is None else VolumeRoot(root, options.mode, linked)
     with reporting, _volume_at(source, point, options, limits, known) as (source, route, chosen):
         name, is_limited = route.name, route.is_read_only
-        options = options._replace(mode=chosen.mode, read_only=options.read_only or is_limited)
+        options = options._replace(mode=chosen.mode)
         if foreground:
             request = request_for(source, [*route.addresses], point, name, options, route.identity)
             request = request._replace(root=chosen.root, location=chosen.location)

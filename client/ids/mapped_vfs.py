@@ -1,0 +1,192 @@
+"""The file system that a driver serves: the vfs with local ids, and within the machine's access."""
+
+import os
+from collections.abc import Callable, Iterable
+from functools import partial
+from typing import Any
+
+import msgspec
+from msgspec.structs import replace
+
+from ...fs import acl
+from ...fs.errors import Code, TideError
+from ...fs.messages.meta import DirectoryEntry
+from ...fs.messages.trash import ACL_XATTR, NO_USER, NOBODY, Actor
+from ...fs.permissions import User
+from ..servers.future import then
+from ..servers.maybe_awaitable import MaybeAwaitable
+from ..vfs.core import Core
+from ..vfs.interface import Caller, FileSystem, Known, NewAttributes, OpenedFile, PagedRead
+from .follower import IdFollower
+from .id_map import IDS_XATTR, UNMAPPED
+
+_MEMBERS = [
+    name for name in (*vars(FileSystem), *FileSystem.__annotations__) if not name.startswith("_")
+]
+_CHANGES = (
+    *("setattr", "setxattr", "removexattr", "mknod", "mkdir", "symlink", "link", "unlink"),
+    *("rmdir", "rename", "create", "tmpfile", "write", "fallocate", "copy_file_range"),
+)
+
+
+class MappedVfs:
+    """Implements ``FileSystem``. Its methods are bound anew when the access changes. Without a map
+    they are those of the vfs, so delegation costs nothing."""
+
+    def __init__(self, vfs: FileSystem, core: Core, follower: IdFollower) -> None:
+        """``vfs``: the vfs of ``core``, or a view of it."""
+        self.core = core
+        self._vfs = vfs
+        self._follower = follower
+        self._mapping = _Mapping(vfs, follower)
+        self._bind()
+        follower.access.on_change.append(self._bind)
+        follower.on_change.append(self._map_changed)
+
+    def _bind(self) -> None:
+        with_ids = vars(_Mapping) if self._follower.ids != UNMAPPED else ()
+        for name in _MEMBERS:
+            setattr(self, name, getattr(self._mapping if name in with_ids else self._vfs, name))
+        if self._follower.access.now.read_only:
+            vars(self).update(dict.fromkeys(_CHANGES, _refuse), open=self._open_to_read)
+
+    def _open_to_read(self, inode: int, flags: int, **options: bool) -> MaybeAwaitable[OpenedFile]:
+        if flags & (os.O_ACCMODE | os.O_TRUNC):
+            _refuse()
+        return self._vfs.open(inode, flags, **options)
+
+    def _map_changed(self) -> None:
+        """The kernel drops the ACL of an inode with its attributes."""
+        self._bind()
+        core = self.core
+        core.kernel.invalidate_all(core.files.all_open())
+        if core.revalidation is not None and core.revalidation.kernel is not None:
+            core.revalidation.kernel.expire_attributes()
+
+
+def _refuse(*arguments: object, **options: object) -> None:
+    raise TideError(Code.READ_ONLY, "this machine may only read")
+
+
+class _Mapping:
+    """The methods of ``FileSystem`` that have ids. A reply gets the map of its own time."""
+
+    def __init__(self, vfs: FileSystem, follower: IdFollower) -> None:
+        self._vfs = vfs
+        self._follower = follower
+
+    def _shown(self, known: Known) -> Known:
+        attributes = self._follower.ids.shown(known.attributes)
+        return known if attributes is known.attributes else replace(known, attributes=attributes)
+
+    def _checked_uid(self, uid: int) -> int:
+        return uid if uid == NO_USER else self._follower.ids.checked_user(User(uid, ())).uid
+
+    def _acting_uid(self, uid: int) -> int:
+        return uid if uid == NO_USER else self._follower.ids.acting_uid(uid)
+
+    # --- attributes
+
+    def lookup(self, parent: int, name: bytes) -> MaybeAwaitable[Known]:
+        return then(self._vfs.lookup(parent, name), self._shown)
+
+    def lookup_pinned(self, *arguments: Any) -> MaybeAwaitable[Known]:
+        return then(self._vfs.lookup_pinned(*arguments), self._shown)
+
+    def getattr(self, inode: int, handle: int | None) -> MaybeAwaitable[Known]:
+        return then(self._vfs.getattr(inode, handle), self._shown)
+
+    def link(self, inode: int, parent: int, name: bytes) -> MaybeAwaitable[Known]:
+        return then(self._vfs.link(inode, parent, name), self._shown)
+
+    def begin_read(self, handle: int) -> MaybeAwaitable[PagedRead]:
+        reading = self._vfs.begin_read(handle)
+        return then(reading, lambda read: read._replace(known=self._shown(read.known)))
+
+    def readdir(self, *arguments: int) -> MaybeAwaitable[Iterable[tuple[DirectoryEntry, Known]]]:
+        listing = self._vfs.readdir(*arguments)
+        return then(listing, lambda found: ((entry, self._shown(known)) for entry, known in found))
+
+    def setattr(self, inode: int, new: NewAttributes, handle: int | None) -> MaybeAwaitable[Known]:
+        def chown(known: Known) -> MaybeAwaitable[Known]:
+            uid, gid = self._follower.ids.new_owner(new.uid, new.gid, known.attributes)
+            return self._vfs.setattr(inode, new._replace(uid=uid, gid=gid), handle)
+
+        if new.uid is None and new.gid is None:
+            return then(self._vfs.setattr(inode, new, handle), self._shown)
+        return then(then(self._vfs.getattr(inode, handle), chown), self._shown)
+
+    # --- callers
+
+    def _creating(self, call: Callable[..., Any], arguments: tuple[Any, ...]) -> Any:
+        """Make a call whose last argument is the ``Caller``."""
+        caller = arguments[-1]
+        uid, gid = self._follower.ids.creator(caller.uid, caller.gid)
+        return call(*arguments[:-1], Caller(uid, gid, caller.pid, caller.umask))
+
+    def _opened(self, both: tuple[Known, OpenedFile]) -> tuple[Known, OpenedFile]:
+        return self._shown(both[0]), both[1]
+
+    def mknod(self, *arguments: Any) -> MaybeAwaitable[Known]:
+        return then(self._creating(self._vfs.mknod, arguments), self._shown)
+
+    def mkdir(self, *arguments: Any) -> MaybeAwaitable[Known]:
+        return then(self._creating(self._vfs.mkdir, arguments), self._shown)
+
+    def symlink(self, *arguments: Any) -> MaybeAwaitable[Known]:
+        return then(self._creating(self._vfs.symlink, arguments), self._shown)
+
+    def create(self, *arguments: Any) -> MaybeAwaitable[tuple[Known, OpenedFile]]:
+        return then(self._creating(self._vfs.create, arguments), self._opened)
+
+    def tmpfile(self, *arguments: Any) -> MaybeAwaitable[tuple[Known, OpenedFile]]:
+        return then(self._creating(self._vfs.tmpfile, arguments), self._opened)
+
+    def readlink(self, inode: int, uid: int = NO_USER) -> MaybeAwaitable[bytes]:
+        return self._vfs.readlink(inode, self._checked_uid(uid))
+
+    def unlink(self, parent: int, name: bytes, actor: Actor = NOBODY) -> MaybeAwaitable[None]:
+        return self._vfs.unlink(parent, name, Actor(actor.process, self._acting_uid(actor.uid)))
+
+    def rmdir(self, parent: int, name: bytes, actor: Actor = NOBODY) -> MaybeAwaitable[None]:
+        return self._vfs.rmdir(parent, name, Actor(actor.process, self._acting_uid(actor.uid)))
+
+    def rename(
+        self,
+        parent: int,
+        name: bytes,
+        new_parent: int,
+        new_name: bytes,
+        flags: int,
+        uid: int = NO_USER,
+    ) -> MaybeAwaitable[None]:
+        return self._vfs.rename(parent, name, new_parent, new_name, flags, self._acting_uid(uid))
+
+    # --- extended attributes
+
+    def getxattr(
+        self, inode: int, name: bytes, *, user: User | None = None
+    ) -> MaybeAwaitable[bytes]:
+        ids = self._follower.ids
+        if name == IDS_XATTR:
+            return msgspec.json.encode(ids)
+        value = self._vfs.getxattr(inode, name, user=user and ids.checked_user(user))
+        if name == acl.ACCESS and ids.own is not None:
+            return then(value, partial(self._shown_acl, inode))
+        if name in acl.NAMES or name == ACL_XATTR:
+            return then(value, ids.local_acl)
+        return value
+
+    def _shown_acl(self, inode: int, value: bytes) -> MaybeAwaitable[bytes]:
+        found = self._vfs.getattr(inode, None)
+        return then(found, lambda known: self._follower.ids.shown_acl(value, known.attributes))
+
+    def setxattr(
+        self, inode: int, name: bytes, value: bytes, flags: int, *, uid: int = 0, **options: bool
+    ) -> MaybeAwaitable[None]:
+        if name in acl.NAMES:
+            value = self._follower.ids.cluster_acl(value)
+        return self._vfs.setxattr(inode, name, value, flags, uid=self._checked_uid(uid), **options)
+
+    def removexattr(self, inode: int, name: bytes, *, uid: int = 0) -> MaybeAwaitable[None]:
+        return self._vfs.removexattr(inode, name, uid=self._checked_uid(uid))
