@@ -8,8 +8,10 @@ from ...fs import acl
 from ...fs.attributes import MODE_XATTR, Kind
 from ...fs.errors import Code, TideError
 from ...fs.limits import NAME_MAX_BYTES, XATTR_NAME_MAX_BYTES
+from ...fs.messages.self_service import PEOPLE_XATTR
 from ...fs.permissions import READ, WRITE
 from ..fuse.translation import STATFS_UNIT_BYTES, statfs_figures
+from ..ids.reports import local_report
 from ..modes import DEFAULT_MODE
 from ..servers.future import settled
 from ..vfs.interface import NewAttributes
@@ -142,11 +144,13 @@ async def getxattr(tree: ConnectedTree, path: AnyPath, attribute: str | bytes) -
     """The value of an extended attribute."""
     name, place = _name_of(attribute), await tree.walk(path)
     found = place.existing()
-    await place.cluster.permissions.check_xattr(READ, found, name)
+    if not name.startswith(PEOPLE_XATTR):  # `tidefs ls` and the dashboard show names
+        await place.cluster.permissions.check_xattr(READ, found, name)
     if name == MODE_XATTR:
         return (tree.mode_at(place) or DEFAULT_MODE).encode()
     value = await settled(place.cluster.vfs.getxattr(found.inode, name))
-    return place.cluster.ids.local_acl(value) if name in acl.NAMES else value
+    ids = place.cluster.ids
+    return ids.local_acl(value) if name in acl.NAMES else local_report(ids, name, value)
 
 
 async def listxattr(tree: ConnectedTree, path: AnyPath) -> list[str]:

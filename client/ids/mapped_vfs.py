@@ -19,6 +19,7 @@ from ..vfs.core import Core
 from ..vfs.interface import Caller, FileSystem, Known, NewAttributes, OpenedFile, PagedRead
 from .follower import IdFollower
 from .id_map import IDS_XATTR, UNMAPPED
+from .reports import local_report
 
 _MEMBERS = [
     name for name in (*vars(FileSystem), *FileSystem.__annotations__) if not name.startswith("_")
@@ -175,7 +176,7 @@ class _Mapping:
             return then(value, partial(self._shown_acl, inode))
         if name in acl.NAMES or name == ACL_XATTR:
             return then(value, ids.local_acl)
-        return value
+        return then(value, partial(local_report, ids, name))
 
     def _shown_acl(self, inode: int, value: bytes) -> MaybeAwaitable[bytes]:
         found = self._vfs.getattr(inode, None)

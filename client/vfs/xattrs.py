@@ -149,6 +149,9 @@ class ExtendedAttributes:
             return self._clones.get(inode, name, user)
         if name.startswith(QUESTION_XATTR):
             return self._questions.answer(inode, name, user)
+        return self._for_any_user(inode, name)
+
+    def _for_any_user(self, inode: int, name: bytes) -> MaybeAwaitable[bytes]:
         if name in self._mount_xattrs.values:
             return self._mount_xattrs.values[name](inode)
         if name == OWN_MODE_XATTR:

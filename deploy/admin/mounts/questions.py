@@ -3,6 +3,7 @@
 import errno
 import os
 from collections.abc import Callable
+from functools import partial
 from itertools import count
 from pathlib import Path
 from typing import TypeVar
@@ -23,6 +24,7 @@ from ....fs.messages.self_service import (
     PastViews,
 )
 from ...terminal.exits import Exit, Failure
+from ..owners import OwnerNames
 from ..snapshots.relay import reply_in
 
 R = TypeVar("R", bound=Message)
@@ -51,22 +53,29 @@ def own_quotas(path: Path, volume: str = "") -> OwnQuotas:
     return _ask(path, lambda: _value(path, QUOTAS_XATTR + os.fsencode(volume)), OwnQuotas)
 
 
-def people_at(path: Path) -> People:
-    """The users and groups of the cluster that has a path; none if its mount is too old."""
+def names_at(path: Path) -> OwnerNames:
+    """The names for the ids that a mount shows at a path."""
+    return names_through(partial(_value, path))
+
+
+def names_through(getxattr: Callable[[bytes], bytes]) -> OwnerNames:
+    """The names for the ids that a mount or a connection of the API shows. A mount of an older
+    release leaves only the names of this machine."""
     people = People([], [])
     for first in count(0, NAMES_AT_ONCE):
-        page = _optional(path, PEOPLE_XATTR + b"%d" % first, People([], []))
+        page = _optional(getxattr, PEOPLE_XATTR + b"%d" % first, People([], []))
         people = People(people.users + page.users, people.groups + page.groups)
         if max(len(page.users), len(page.groups)) < NAMES_AT_ONCE:
             break
-    return people
+    return OwnerNames(people)
 
 
 def past_views(point: Path) -> PastViews:
     """All views of the directory at a mount point; none if that is the root of a volume."""
-    found = page = _optional(point, PAST_XATTR + b"0", PastViews([], 0, 0))
+    getxattr = partial(_value, point)
+    found = page = _optional(getxattr, PAST_XATTR + b"0", PastViews([], 0, 0))
     while page.after:
-        page = _optional(point, PAST_XATTR + b"%d" % page.after, PastViews([], 0, 0))
+        page = _optional(getxattr, PAST_XATTR + b"%d" % page.after, PastViews([], 0, 0))
         found = PastViews(found.views + page.views, 0, found.withheld + page.withheld)
     return found
 
@@ -75,9 +84,9 @@ def _value(path: Path, name: bytes) -> bytes:
     return long_paths.call(os.getxattr, path, name)
 
 
-def _optional(path: Path, name: bytes, default: R) -> R:
+def _optional(getxattr: Callable[[bytes], bytes], name: bytes, default: R) -> R:
     try:
-        return reply_in(_value(path, name), type(default))
+        return reply_in(getxattr(name), type(default))
     except OSError as error:
         if error.errno not in _UNKNOWN:
             raise

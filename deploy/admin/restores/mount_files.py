@@ -46,7 +46,7 @@ class MountFiles:
         return point
 
     def owner_names(self, path: Path) -> OwnerNames:
-        return OwnerNames(questions.people_at(path))
+        return questions.names_at(path)
 
     def past_views(self, root: Path) -> PastViews:
         return questions.past_views(root)

@@ -6,6 +6,7 @@ import stat
 import time
 from collections.abc import Callable, Iterator
 from contextlib import suppress
+from functools import partial
 from typing import Any, NamedTuple
 
 import click
@@ -16,7 +17,8 @@ from ....client.api.results import NS_PER_S, Stat
 from ....client.api.stores import StorePath
 from ....fs.escapes import on_one_line
 from ...admin.leader.paths import shown
-from ...admin.owners import owner_names
+from ...admin.mounts.questions import names_through
+from ...admin.owners import OwnerNames
 from ...terminal.console import table
 from ..files.file_command import (
     URL_HELP,
@@ -80,7 +82,9 @@ def ls(
                     lines = ["", f"{place}:"] if is_directory and len(urls) > 1 else []
                     lines = lines if command.successes else lines[1:]
                     lines += (
-                        _long(entries) if is_long else [name_of(entry.name) for entry in entries]
+                        _long(entries, _names(place, is_directory=is_directory))
+                        if is_long
+                        else [name_of(entry.name) for entry in entries]
                     )
                     write_output(os.fsencode("".join(f"{line}\n" for line in lines)))
                 command.successes += 1
@@ -136,7 +140,13 @@ def _as_json(entry: ListingLine) -> dict[str, Any]:
     }
 
 
-def _long(entries: list[ListingLine]) -> list[str]:
+def _names(place: StorePath, *, is_directory: bool) -> OwnerNames:
+    assert isinstance(place.store, FileSystem)
+    directory = place.path if is_directory else os.path.dirname(place.path)
+    return names_through(partial(place.store.getxattr, directory or "/"))
+
+
+def _long(entries: list[ListingLine], names: OwnerNames) -> list[str]:
     """The names are appended to the table, which would strip their final spaces."""
     found = [entry.status for entry in entries if entry.status is not None]
     width = max((len(str(status.st_size)) for status in found), default=0)
@@ -144,7 +154,7 @@ def _long(entries: list[ListingLine]) -> list[str]:
         [
             stat.filemode(status.st_mode),
             str(status.st_nlink),
-            *owner_names(status.st_uid, status.st_gid),
+            *names.of_file(status.st_uid, status.st_gid),
             str(status.st_size).rjust(width),
             time.strftime("%Y-%m-%d %H:%M", time.localtime(status.st_mtime_ns // NS_PER_S)),
         ]

@@ -11,8 +11,7 @@ from ...admin.leader.sources import HELP
 from ...admin.leader.target import Target, foreign_mount_at, tidefs_mount_at
 from ...admin.mounts.call import is_in_tidefs, mount_of
 from ...admin.mounts.members import member_at
-from ...admin.mounts.questions import own_quotas, people_at
-from ...admin.owners import OwnerNames
+from ...admin.mounts.questions import names_at, own_quotas
 from ...admin.results import Quota
 from ...api.admin.commands import with_session
 from ...terminal.console import table
@@ -144,7 +143,7 @@ def _listed(source: str, volume: str | None) -> tuple[str, list[Quota]]:
             if not error.data.lacks_access:
                 raise
     own = own_quotas(path, volume or "")
-    names = OwnerNames(people_at(path))
+    names = names_at(path)
     return own.volume, [quotas.report(quota, names) for quota in own.quotas]
 
 

@@ -8,12 +8,15 @@ from functools import partial
 from pathlib import PurePosixPath
 from typing import Any
 
+import trio
 from starlette.requests import Request
 
 from ....client.api.async_file_system import AsyncFileSystem
 from ....client.api.results import DirEntry, Stat
 from ....fs.limits import CHUNK_BYTES
-from ...admin.owners import OwnerNames, owner_names
+from ...admin.mounts.questions import names_through
+from ...admin.owners import OwnerNames
+from ...admin.restores.server_files import in_thread
 from ...admin.results import Volume
 from ...admin.tasks import run_all
 from ..context import Context
@@ -71,13 +74,13 @@ async def _volume_elsewhere(context: Context, place: BrowsedPath) -> Volume | No
 
 async def _entry(context: Context, place: BrowsedPath, after: int) -> Fields:
     path = place.path
-    names = await owner_names(await context.connection.reader())
     async with connected(context, place) as fs:
         clients = await _clients(context, place)  # first, because lstat recalls a write lease
         try:
             status = await fs.lstat(path)
         except FileNotFoundError:
             return {"path": str(path), "kind": "missing"}
+        names = await names_in(fs)
         found = await _with_details(fs, path, described(status, names), status)
         found |= {"path": str(path), "tree": tree_of(status), "links": status.st_nlink}
         found |= {"occupied": status.st_blocks * 512, "changed_ns": status.st_ctime_ns}
@@ -94,6 +97,11 @@ async def _entry(context: Context, place: BrowsedPath, after: int) -> Fields:
         elif status.is_file():
             found |= clients | await _chunks(fs, path, status, after)
         return found
+
+
+async def names_in(fs: AsyncFileSystem) -> OwnerNames:
+    """The names for the ids that a connection shows."""
+    return await in_thread(lambda: names_through(partial(trio.from_thread.run, fs.getxattr, "/")))
 
 
 def described(status: Stat, names: OwnerNames) -> Fields:

@@ -10,11 +10,10 @@ from starlette.requests import Request
 from ....client.api.async_file_system import AsyncFileSystem
 from ....client.api.results import Snapshot, Stat
 from ....fs.snapshot_inodes import is_in_snapshot, split
-from ...admin.owners import owner_names
 from ...admin.tasks import run_all
 from ..context import Context
 from ..web import parameters
-from .browsing import Fields, described
+from .browsing import Fields, described, names_in
 from .places import BrowsedPath, connected, inode_number, number, version_of
 
 PAGE_SNAPSHOTS = 200
@@ -53,7 +52,7 @@ async def versions(context: Context, request: Request) -> Fields:
                 found[candidate] = status
 
         await run_all([partial(look_up, candidate) for candidate in page])
-    names = await owner_names(await context.connection.reader())
+        names = await names_in(fs)
     rows: list[Fields] = []
     previous = None
     for candidate in (candidate for candidate in page if candidate in found):

@@ -97,7 +97,7 @@ HARMLESS_COMMANDS = {
         volume mount: --detached
         volume unlink:
         volume reopen: --writable --force
-        quota set: --user --group --bytes --files
+        quota set: --user --group --default --bytes --files
         mirror demote: --volume --force
     """,
     "keeps the previous state in a snapshot or a retained copy": """
@@ -151,6 +151,11 @@ ASKING_COMMANDS = {
     "snapshot remove": Asking(),
     "snapshot keep": Asking(("--hourly", "--daily")),
     "trash empty": Asking(),
+    "versions": Asking(
+        ("--restore",),
+        "--to --json",
+        "mount/test_versions.py::test_a_restore_asks_before_it_replaces_a_file",
+    ),
     "backup release": Asking(),
     "cluster set": Asking(("--replicas",)),
     "clients evict": Asking(),
