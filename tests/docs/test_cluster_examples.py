@@ -19,6 +19,7 @@ pytestmark = [pytest.mark.slow, pytest.mark.timeout(900)]
 
 HOSTS = {"alpha": 1, "beta": 2, "gamma": 3, "laptop": 4, "delta": 5}
 """The last number of each address."""
+TEAM = "docs/guide/team.md"
 HOME = "/home/ann"
 COPIED = re.compile(r"\S+@\S+|10\.0\.0\.\d:\d+|\b[0-9a-f]{16}\b")
 LOSS = re.compile(r"Before this block, (\w+) loses (its disks|\S+)\.")
@@ -27,12 +28,12 @@ LOSS = re.compile(r"Before this block, (\w+) loses (its disks|\S+)\.")
 class Lab:
     """Machines on a bridge that reaches no other network."""
 
-    def __init__(self, stack):
+    def __init__(self, stack, hosts=HOSTS):
         self._hub = stack.enter_context(closing(Machine("hub")))
         self._hub.root("ip", "link", "add", "bridge", "up", "type", "bridge")
-        self._machines = {host: stack.enter_context(closing(Machine(host))) for host in HOSTS}
+        self._machines = {host: stack.enter_context(closing(Machine(host))) for host in hosts}
         for host, machine in self._machines.items():
-            self._connect(machine, HOSTS[host])
+            self._connect(machine, hosts[host])
             machine.root("mount", "-t", "tmpfs", "tmpfs", "/home")
             machine.root("install", "-d", "-o", USER.pw_uid, HOME)
 
@@ -49,7 +50,7 @@ class Lab:
         """Return the exit code and the output."""
         script = f"""unset XDG_CONFIG_HOME; PATH={Path(sys.executable).parent}:$PATH
             export HOME={HOME}; output=$PWD/output; cd
-            {command} >$output 2>&1 </dev/null; status=$?; cat $output; exit $status"""
+            ({command}) >$output 2>&1 </dev/null; status=$?; cat $output; exit $status"""
         done = self._machines[host].user("bash", "-c", script, check=False)
         return done.returncode, done.stdout
 
@@ -76,7 +77,8 @@ def prints_what_is_shown(lab, step, real_values):
 
 
 def test_the_pages_that_need_several_machines():
-    steps = [step for page in GUIDE for step in steps_of(page) if SEVERAL_MACHINES in step.comments]
+    pages = [page for page in GUIDE if page != TEAM]
+    steps = [step for page in pages for step in steps_of(page) if SEVERAL_MACHINES in step.comments]
     real_values, losses, previous = {}, set(), None
     with ExitStack() as stack:
         lab = Lab(stack)
@@ -91,13 +93,27 @@ def test_the_pages_that_need_several_machines():
     assert losses
 
 
+def test_a_team_shares_a_directory():
+    """All machines have the same local user."""
+    real_values = {}
+    with ExitStack() as stack:
+        lab = Lab(stack, {"alpha": 1, "anna": 2, "ben": 3})
+        assert lab.type("alpha", "tidefs up cluster --address 10.0.0.1")[0] == 0
+        for step in steps_of(TEAM):
+            wait_until(lambda step=step: prints_what_is_shown(lab, step, real_values))
+        owner = lab.type("anna", "stat -c %u projects/web")
+        assert owner == (0, f"{USER.pw_uid}\n")
+        assert lab.type("ben", "stat -c %u:%g projects/web") == (0, "26263:40164\n")
+        wait_until(lambda: "denied" in lab.type("ben", "cat projects/web/report.txt")[1])
+
+
 def test_the_readme_builds_breaks_and_repairs_a_cluster():
     """The machines have no systemd, and no terminal for a confirmation."""
     invitation = ""
     with ExitStack() as stack:
         lab = Lab(stack)
         for step in steps_of("README.md"):
-            if "not healthy" in step.shown:
+            if "invite" in step.command:
                 lab.lose("beta", "its disks")
             command = step.command.partition(" # ")[0].replace(" --service", "")
             command = re.sub(r"TOKEN@\S+", invitation, command) + " --yes" * ("retire" in command)
@@ -105,7 +121,7 @@ def test_the_readme_builds_breaks_and_repairs_a_cluster():
                 typed = step._replace(command=command)
                 wait_until(lambda typed=typed: prints_what_is_shown(lab, typed, {}))
                 continue
-            status, output = lab.type(step.host, f"({command})")
+            status, output = lab.type(step.host, command)
             assert status == 0, output
             invitation = next(iter(re.findall(r"tidefs join (\S+)", output)), invitation)
         wait_until(lambda: "any 1 of its 3" in lab.type("alpha", "tidefs status cluster")[1])
