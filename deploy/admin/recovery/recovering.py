@@ -392,7 +392,8 @@ def _consequences_of_restore(backup: Backup) -> list[str]:
         " are exactly as they were. Otherwise, files over 16 KiB that have changed since can be"
         " unreadable, or have their old size and their new data.",
         f"- {CODA_MOUNTS}",
-        "- Access that was removed since then is valid again, and newer access is unknown.",
+        "- Users, groups and the limits of machines are as they were then, and newer access is"
+        " unknown. A revocation since then stays in force if a chunkserver has stored it.",
         "- All former metaservers are fenced, and can never return. All sessions end.",
     ]
     if RealClock().wall_ns() < created_ns:
