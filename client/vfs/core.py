@@ -339,6 +339,7 @@ class Core:
             publishes_on_close=mode.session_semantics,
         )
         mount_xattrs.values.update(sizes.values)
+        self.past = PastDirectories(meta, self.metadata)
         self.xattrs = ExtendedAttributes(
             meta,
             self.metadata,
@@ -378,7 +379,6 @@ class Core:
             self.pages,
             self.prefetch,
         )
-        self.past = PastDirectories(meta, self.metadata)
         self.names = Names(
             meta,
             mode,

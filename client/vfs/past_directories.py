@@ -28,7 +28,7 @@ class PastDirectories:
         """Only the mount point has views: any other directory is reached through its ancestors,
         whose permissions must apply."""
         if directory != self.top:
-            return PastViews([], 0, 0)
+            return PastViews([])
         page = await self._meta.call(ListPastViews(directory, after))
         if len(self._listed) > LISTED_MAX:
             self._listed = {}

@@ -110,9 +110,9 @@ def routes(context: Context) -> list[Route]:
         await admin.set_trash_retention(form.name, -(-duration_ms // 1000), yes=form.yes)
 
     async def set_quota(form: _Quota) -> Any:
-        limits = {"bytes_max": _bytes_max(form.size), "inodes_max": form.inodes_max}
-        owner: Any = True if form.kind == "default" else form.owner
-        return await admin.set_quota(form.name, **{form.kind: owner}, **limits)
+        options: dict[str, Any] = {form.kind: form.kind == "default" or form.owner}
+        options |= {"bytes_max": _bytes_max(form.size), "inodes_max": form.inodes_max}
+        return await admin.set_quota(form.name, **options)
 
     async def modes(request: Request) -> list[str]:
         return list(MODES)

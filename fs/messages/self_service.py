@@ -49,12 +49,13 @@ class PastView(Message):
 
 class PastViews(Message):
     """A page of views; the hours of the trash come oldest first. ``after``: for the next request;
-    0: this is the last page. ``withheld``: how many views are omitted because the directories above
-    them were more private than they are now."""
+    0: this is the last page. ``withheld_snapshots``, ``withheld_hours``: how many views are omitted
+    because the directories above them were more private than they are now."""
 
     views: list[PastView]
-    after: int
-    withheld: int
+    after: int = 0
+    withheld_snapshots: int = 0
+    withheld_hours: int = 0
 
 
 @method(0x0750)

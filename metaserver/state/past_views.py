@@ -53,7 +53,8 @@ def past_views(
     ]
     views = [view for view, is_withheld in found if not is_withheld]
     after = end if len(searches) > end - request.after else 0
-    return PastViews(views, after, len(found) - len(views))
+    snapshots = sum(is_withheld for view, is_withheld in found if view.snapshot)
+    return PastViews(views, after, snapshots, len(found) - len(views) - snapshots)
 
 
 def _ancestors(tables: Tables, directory: Inode, top: int) -> list[Inode] | None:

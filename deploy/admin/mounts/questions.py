@@ -73,10 +73,15 @@ def names_through(getxattr: Callable[[bytes], bytes]) -> OwnerNames:
 def past_views(point: Path) -> PastViews:
     """All views of the directory at a mount point; none if that is the root of a volume."""
     getxattr = partial(_value, point)
-    found = page = _optional(getxattr, PAST_XATTR + b"0", PastViews([], 0, 0))
+    found = page = _optional(getxattr, PAST_XATTR + b"0", PastViews([]))
     while page.after:
-        page = _optional(getxattr, PAST_XATTR + b"%d" % page.after, PastViews([], 0, 0))
-        found = PastViews(found.views + page.views, 0, found.withheld + page.withheld)
+        page = _optional(getxattr, PAST_XATTR + b"%d" % page.after, PastViews([]))
+        found = PastViews(
+            found.views + page.views,
+            0,
+            found.withheld_snapshots + page.withheld_snapshots,
+            found.withheld_hours + page.withheld_hours,
+        )
     return found
 
 

@@ -233,7 +233,7 @@ class ServerFiles:
         return await owner_names(self._paths.leader)
 
     def past_views(self, root: Path) -> PastViews:
-        return PastViews([], 0, 0)
+        return PastViews([])
 
     def sync(self, directory: Path) -> None:
         """Each change is durable before its reply."""

@@ -14,6 +14,7 @@ from ....fs import local_paths, long_paths
 from ....fs.codec import decode
 from ....fs.errors import TideError
 from ....fs.messages.quotas import OwnerKind
+from ....fs.messages.self_service import PastView
 from ....fs.messages.trash import INDEX_XATTR, NO_USER, IndexEntry, TrashIndex, controls
 from ....fs.permissions import SEARCH, SUPERUSER, WRITE
 from ....fs.process.quantities import format_size
@@ -50,12 +51,14 @@ class FoundDeletions(NamedTuple):
 
     ``items``: the entries at and below the path, each directory before its entries, older hours
     first. ``denied``: directories that the user may not list. ``unindexed``: matches in hourly
-    directories that cluster version 2 wrote, which have no index.
+    directories that cluster version 2 wrote, which have no index. ``is_withheld``: the mount shows
+    a subdirectory, and omits deletions from a time when a directory above it was more private.
     """
 
     items: list[Item]
     denied: list[Path]
     unindexed: list[Path]
+    is_withheld: bool = False
 
     @property
     def names(self) -> int:
@@ -85,7 +88,9 @@ def search(
     existing = next(ancestor for ancestor in (path, *path.parents) if is_directory(files, ancestor))
     root = files.prepare(existing)
     if (top := _top_above(files, existing, root)) is None:
-        level = _hours_above(files, root, found.denied)
+        above = files.past_views(root)
+        found = found._replace(is_withheld=bool(above.withheld_hours))
+        level = [_hour_above(root, view) for view in above.views if not view.snapshot]
     else:
         root = top.parent
         level = [
@@ -169,7 +174,8 @@ def purge_below(path: Path, progress: Callable[[int], None] = lambda count: None
         return True
     try:
         found = search(path, progress)
-        return not (purge(found, progress)[1] or found.denied or found.unindexed)
+        kept = purge(found, progress)[1]
+        return not (kept or found.denied or found.unindexed or found.is_withheld)
     except (OSError, Failure, TideError):
         return False
 
@@ -222,16 +228,11 @@ def shown_deleter(entry: TrashEntry) -> str:
     return "" if entry.deleter is None else entry.deleter_name or str(entry.deleter)
 
 
-def _hours_above(files: Files, root: Path, denied: list[Path]) -> list[Item]:
-    """The directory at the mount point in each hour of a trash that is above the mount."""
-    above = files.past_views(root)
-    denied += [root / ".."] * bool(above.withheld)
-    hours = []
-    for view in (view for view in above.views if not view.snapshot):
-        name = view.name
-        entry = IndexEntry(name, name, 0, True, False, False, 0, owner=view.uid, mode=view.mode)
-        hours.append(Item(root / os.fsdecode(name), root, entry, None))
-    return hours
+def _hour_above(root: Path, view: PastView) -> Item:
+    """The directory at the mount point, in one hour of a trash that is above the mount."""
+    name = view.name
+    entry = IndexEntry(name, name, 0, True, False, False, 0, owner=view.uid, mode=view.mode)
+    return Item(root / os.fsdecode(name), root, entry, None)
 
 
 def _top_above(files: Files, existing: Path, root: Path) -> Path | None:

@@ -1,5 +1,7 @@
 """The earlier versions of a file on a mount, from snapshots and the trash, and their restore."""
 
+from __future__ import annotations
+
 import stat
 from collections.abc import Iterator
 from contextlib import suppress
@@ -15,6 +17,7 @@ from ....fs.process.quantities import format_size
 from ....fs.snapshot_inodes import is_in_snapshot, is_in_trash, split
 from ...terminal.console import local_time, shell_word
 from ...terminal.exits import Exit, Failure
+from ..mounts.call import mount_of
 from ..snapshots.covering import coverage_of
 from . import trash
 from .exposure import guarded_at, guarded_from_path, optional_xattr
@@ -79,7 +82,8 @@ def history_of(path: Path) -> FileHistory:
         distinct = [
             one._replace(is_current=_is_same(one.path, one.status, path, now)) for one in distinct
         ]
-    return FileHistory(distinct, [*dict.fromkeys([*covered.denied, *deleted.denied])])
+    withheld = [Path(mount_of(str(path))[0], "..")] if deleted.is_withheld else []
+    return FileHistory(distinct, [*dict.fromkeys([*covered.denied, *deleted.denied, *withheld])])
 
 
 def _in_trash(path: Path, found: trash.FoundDeletions) -> Iterator[FileVersion]:

@@ -73,7 +73,7 @@ def _candidates(
             name = os.fsdecode(snapshot.name)
             yield directory, name, snapshot.made_ns, directory / os.fsdecode(NAME) / name, inside
     above = past_views(point)
-    denied += [point / ".."] * bool(above.withheld)
+    denied += [point / ".."] * bool(above.withheld_snapshots)
     for view in above.views:
         if view.snapshot:
             directory = point.joinpath(*[".."] * view.levels)

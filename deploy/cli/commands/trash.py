@@ -153,6 +153,11 @@ def _search(path: Path) -> FoundDeletions:
     found = search(path, _progress("found"))
     for directory in found.denied:
         echo(f"{on_one_line(str(directory))}: permission denied")
+    if found.is_withheld:
+        echo(
+            "deletions from a time when a directory above the mount was more private are left out:"
+            " use a mount of the whole volume"
+        )
     for older in found.unindexed:
         echo(f"{on_one_line(str(older))} is from release 0.2, and is left out: use ls, mv and rm")
     return found

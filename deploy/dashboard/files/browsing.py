@@ -101,7 +101,11 @@ async def _entry(context: Context, place: BrowsedPath, after: int) -> Fields:
 
 async def names_in(fs: AsyncFileSystem) -> OwnerNames:
     """The names for the ids that a connection shows."""
-    return await in_thread(lambda: names_through(partial(trio.from_thread.run, fs.getxattr, "/")))
+
+    def getxattr(name: bytes) -> bytes:
+        return trio.from_thread.run(fs.getxattr, "/", name)
+
+    return await in_thread(lambda: names_through(getxattr))
 
 
 def described(status: Stat, names: OwnerNames) -> Fields:

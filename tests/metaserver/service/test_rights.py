@@ -24,6 +24,7 @@ from tidefs.fs.messages.base import Notice
 from tidefs.fs.messages.hello import CHUNKSERVER
 from tidefs.fs.messages.locations import ServerAddress
 from tidefs.fs.messages.roles import SetRole
+from tidefs.fs.messages.self_service import ListPastViews
 from tidefs.fs.messages.volumes import Role
 from tidefs.fs.rpc.peer import Mutation
 from tidefs.fs.tls.certificates import new_key, public_key_of
@@ -84,7 +85,7 @@ def request(kind, directory, file, session):
         **dict.fromkeys(("snapshot", "since", "until"), SNAPSHOT),
     }
     here = {name: value for name, value in values.items() if name in kind.__struct_fields__}
-    if kind in (meta.ReadDirectory, tree_size.GetTreeSize, feed.OpenFeed):
+    if kind in (meta.ReadDirectory, tree_size.GetTreeSize, feed.OpenFeed, ListPastViews):
         here["inode"] = directory
     if kind is prefetch.ReadTree:
         here["inodes"] = [directory]

@@ -19,6 +19,7 @@ from tidefs.metaserver.state.machine import State
 from tidefs.metaserver.state.operations import quotas as operations
 from tidefs.metaserver.state.tables.quotas import ReservedError
 
+from ..conftest import Cluster
 from .quota_steps import GROUP, USER, chunked, in_session, reserve
 
 
@@ -192,3 +193,43 @@ def test_inode_range_of_a_log_depends_on_the_usage_of_its_predecessor(cluster):
     assert counts == [1_024, 8_192, 65_536, 524_288, LOG_INODES, LOG_INODES]
     assert in_session(cluster, session, BeginLog(begun.log)).count == 1_024
     assert in_session(cluster, session, BeginLog(begun.log)).count == LOG_INODES, "it is forgotten"
+
+
+DEFAULT = Owner(ROOT, OwnerKind.DEFAULT, 0)
+
+
+def test_the_default_limits_each_user_but_root_where_the_user_has_no_limit(cluster):
+    cluster.do(SetQuota(*DEFAULT, 10, 1))
+    cluster.do(SetQuota(ROOT, OwnerKind.USER, 8, None, 2))
+    made = {uid: cluster.do(create(b"%d" % uid, uid)).attributes.inode for uid in (0, 7, 8)}
+    assert cluster.refused(create(b"second", 7)) is Code.OVER_QUOTA
+    cluster.do(create(b"second", 8))
+    cluster.do(create(b"third", 0))
+    cluster.do(*patch(made[0], 11))
+    assert cluster.refused(*patch(made[8], 11)) is Code.OVER_QUOTA
+    notes = [*quota_reads.owner_notes(cluster.state.tables, 1)]
+    assert [note.split()[4] for note in notes] == ["8", "7"]
+    assert cluster.do(SetQuota(ROOT, OwnerKind.USER, 7, None, 0)).bytes_max == 0, "none is copied"
+    cluster.do(SetQuota(*DEFAULT, 0, 0))
+    cluster.do(create(b"free", 7))
+    assert cluster.refused(SetQuota(ROOT, OwnerKind.DEFAULT, 7, 1, 1)) is Code.INVALID
+
+
+def test_budgets_are_parts_of_the_default(cluster):
+    session = cluster.session()
+    cluster.do(SetQuota(*USER, 1000 * MIB, 10_000))
+    wanted = reserve(cluster, session)
+    with pytest.raises(ReservedError):
+        cluster.state.tables.quotas.check_unreserved(ROOT)
+    cluster.do(ReleaseBudgets(session))
+    cluster.do(SetQuota(*USER, 0, 0))
+    cluster.do(SetQuota(*DEFAULT, 1000 * MIB, 10_000))
+    assert OwnerKind.USER in quota_reads.scope_of(cluster.state.tables, ROOT).kinds
+    assert reserve(cluster, session) == wanted
+    assert in_session(cluster, session, ReserveBudgets([DEFAULT], False)) is Code.INVALID
+
+
+def test_cluster_version_6_has_no_default():
+    old = Cluster(6)
+    assert old.refused(SetQuota(*DEFAULT, 1, 1)) is Code.INVALID
+    old.do(SetQuota(*USER, 1, 1))
