@@ -8,6 +8,7 @@ from pathlib import Path
 
 import pytest
 from click.testing import CliRunner
+from tidefs.deploy.admin.mounts.call import sync
 from tidefs.deploy.cli.commands import snapshot, trash, versions  # noqa: F401 - users may not read the source
 from tidefs.deploy.cli.dispatch import tidefs
 from tidefs.deploy.terminal.exits import Exit
@@ -56,9 +57,7 @@ def write(path, text, uid=ANNA, mode=0o644):
 
 
 def remove(uid, path):
-    opened = os.open(path.parent, os.O_DIRECTORY)
-    os.fsync(opened)  # a file that was never sent does not enter the trash
-    os.close(opened)
+    sync(path.parent)  # a file that was never sent does not enter the trash
     assert as_user(uid, uid, path.unlink) is None
 
 
@@ -127,6 +126,18 @@ def test_a_restore_asks_before_it_replaces_a_file(thesis):
     assert contents(ANNA, text) == ["old", "present"], "the replaced file is a version now"
 
 
+def test_a_symbolic_link_is_restored_as_a_link(thesis):
+    link = thesis / "link"
+    for target in ("first", "second"):
+        link.symlink_to(target)
+        os.lchown(link, ANNA, ANNA)
+        snap(thesis, target)
+        remove(ANNA, link)
+    assert [version["copies"] for version in listed(ANNA, link)] == [2, 2]
+    said(ANNA, "versions", link, "--restore", 1)
+    assert link.readlink() == Path("first")
+
+
 def test_what_was_private_stays_so(thesis):
     private = thesis / "private"
     private.mkdir(0o700)
@@ -148,7 +159,11 @@ def test_what_was_private_stays_so(thesis):
     assert ((private / "diary").read_text(), mode_of(private / "diary")) == ("secret", 0o600)
 
 
-def test_snapshot_list_names_the_snapshots_of_parents_that_have_the_directory(thesis):
+def test_snapshot_list_names_the_snapshots_of_parents_that_have_the_directory(cluster, thesis):
+    volume = thesis.parent / "volume"
+    at = f"/{volume.relative_to(cluster.point)}"
+    sync(thesis)
+    cluster.call("volume", "create", cluster.directory, "nested", "--at", at)
     write(thesis / "text", "draft")
     snap(thesis.parent, "monday")
     (later := thesis / "later").mkdir()
@@ -156,7 +171,8 @@ def test_snapshot_list_names_the_snapshots_of_parents_that_have_the_directory(th
         output = said(uid, "snapshot", "list", thesis)
         assert str(thesis.parent / ".snapshots/monday/thesis") in output
         assert "has no snapshots" not in output
-    assert "has no snapshots" in said(BERT, "snapshot", "list", later)
+    for omitted in (later, volume):
+        assert "has no snapshots" in said(BERT, "snapshot", "list", omitted)
     thesis.parent.chmod(0o711)
     _, output, errors = run(BERT, "snapshot", "list", thesis, "--json")
     assert ("monday" in output, "permission denied" in errors) == (False, True)

@@ -134,8 +134,8 @@ def _listed(source: str, volume: str | None) -> tuple[str, list[Quota]]:
     if not is_in_tidefs(path):
         raise Failure(Exit.USAGE, f"{source} is not in a TideFS mount: give VOLUME after it")
     point = mount_of(source)[0]
-    is_relayed = foreign_mount_at(point) is not None or member_at(path) is not None
-    if not is_relayed:
+    is_in_member = volume is None and member_at(path) is not None
+    if foreign_mount_at(point) is None and not is_in_member:
         try:
             name = volume or own_quotas(path).volume
             return name, _all(point, name)

@@ -10,7 +10,7 @@ from ....fs.escapes import on_one_line
 from ....fs.process.quantities import format_size
 from ....fs.replicated_limits import SCHEDULED_MAX
 from ...admin.leader.paths import shown
-from ...admin.mounts.call import check_connected, sync
+from ...admin.mounts.call import check_connected, is_offline, sync
 from ...admin.progress import ProgressLines
 from ...admin.restores import steps
 from ...admin.restores.mount_files import MOUNT
@@ -19,6 +19,7 @@ from ...admin.results import Schedule, Snapshot
 from ...admin.snapshots import mounted
 from ...admin.snapshots.covering import CoveringSnapshot, coverage_of
 from ...admin.snapshots.lists import schedule_of, snapshot_of
+from ...admin.snapshots.relay import volume_roots
 from ...admin.snapshots.requests import new_name
 from ...admin.snapshots.uncovered import warn_of_omissions
 from ...terminal.console import confirmed, count, echo, shell_word, table
@@ -77,12 +78,23 @@ def list_(source: str, as_json: bool) -> None:
     found = mounted.with_space(subject)
     path = str(subject.path)
     listed = [snapshot_of(entry, path) for entry in found.snapshots]
+    schedules = [schedule_of(schedule, path) for schedule in found.schedules]
+    _list_directory(path, listed, schedules, _inherited(subject), as_json)
+
+
+def _inherited(subject: mounted.SnapshotDirectory) -> list[CoveringSnapshot]:
+    """The snapshots above a directory that contain it. They have only an empty directory in place
+    of another volume."""
+    if is_offline(subject.path):
+        echo("the mount is disconnected, so the snapshots of the directories above are left out")
+        return []
+    if subject.inode in volume_roots(subject.path):
+        return []
     with file_errors("the snapshots of the directories above cannot be listed"):
         above, denied = coverage_of(subject.path.resolve())
     for directory in denied:
         echo(f"{on_one_line(str(directory))}: permission denied, so its snapshots may be missing")
-    schedules = [schedule_of(schedule, path) for schedule in found.schedules]
-    _list_directory(path, listed, schedules, above, as_json)
+    return above
 
 
 def _of_cluster(source: str) -> tuple[list[Snapshot], list[Schedule]]:

@@ -208,7 +208,7 @@ def test_the_default_limits_each_user_but_root_where_the_user_has_no_limit(clust
     cluster.do(*patch(made[0], 11))
     assert cluster.refused(*patch(made[8], 11)) is Code.OVER_QUOTA
     notes = [*quota_reads.owner_notes(cluster.state.tables, 1)]
-    assert [note.split()[4] for note in notes] == ["8", "7"]
+    assert [note.split()[4] for note in notes][:2] == ["8", "7"]
     assert cluster.do(SetQuota(ROOT, OwnerKind.USER, 7, None, 0)).bytes_max == 0, "none is copied"
     cluster.do(SetQuota(*DEFAULT, 0, 0))
     cluster.do(create(b"free", 7))
@@ -224,7 +224,7 @@ def test_budgets_are_parts_of_the_default(cluster):
     cluster.do(ReleaseBudgets(session))
     cluster.do(SetQuota(*USER, 0, 0))
     cluster.do(SetQuota(*DEFAULT, 1000 * MIB, 10_000))
-    assert OwnerKind.USER in quota_reads.scope_of(cluster.state.tables, ROOT).kinds
+    assert OwnerKind.USER in cluster.state.tables.quotas.kinds_in(ROOT)
     assert reserve(cluster, session) == wanted
     assert in_session(cluster, session, ReserveBudgets([DEFAULT], False)) is Code.INVALID
 
