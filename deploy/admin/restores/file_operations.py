@@ -206,6 +206,14 @@ def copy_directory(
     copy_attributes(files, source, target, status, as_mv=True, granted=granted)
 
 
+def _acl_denies_owning_group(files: Files, source: Path, own_acl: bytes) -> bool:
+    """If so, another owning group gains nothing, and the mask can stay for the named entries."""
+    if not own_acl and acl.ACCESS not in files.listxattr(source):
+        return False
+    entries = acl.decode(own_acl or files.getxattr(source, acl.ACCESS))
+    return acl.AclEntry(acl.Tag.GROUP_OBJ, 0) in entries
+
+
 def copy_attributes(
     files: Files,
     source: Path,
@@ -222,7 +230,8 @@ def copy_attributes(
         try:
             files.chown(target, -1, status.st_gid)
         except PermissionError:  # the user's group gets no permission that others lack
-            mode &= ~stat.S_IRWXG | (mode & stat.S_IRWXO) << 3
+            if not _acl_denies_owning_group(files, source, own_acl):
+                mode &= ~stat.S_IRWXG | (mode & stat.S_IRWXO) << 3
         with suppress(PermissionError):  # the copy stays the user's
             files.chown(target, status.st_uid, -1)
     else:

@@ -9,10 +9,11 @@ from pathlib import Path
 from typing import NamedTuple
 
 from ....client.fuse.st_ino import inode_of
-from ....fs.barriers import confined_mode
+from ....fs import acl
+from ....fs.barriers import Guarded, confined_mode
 from ....fs.escapes import on_one_line
 from ....fs.messages.trash import ACL_XATTR
-from ....fs.permissions import SUPERUSER
+from ....fs.permissions import SEARCH, SUPERUSER
 from ....fs.process.quantities import format_size
 from ....fs.snapshot_inodes import is_in_snapshot, is_in_trash, split
 from ...terminal.console import local_time, shell_word
@@ -139,6 +140,18 @@ def losses_of_restore(path: Path) -> list[str]:
     ]
 
 
+def _guards_of(file: Path) -> list[Guarded]:
+    """The directories above a file, with only the search permissions of their ACLs. `.snapshots`
+    has the ACL of its directory without write permissions, and is no further barrier."""
+
+    def searching(value: bytes) -> bytes:
+        entries = acl.decode(value)
+        return acl.encode(tuple(e._replace(permissions=e.permissions & SEARCH) for e in entries))
+
+    directories = guarded_from_path(MOUNT, file.parent)
+    return [one._replace(acl=one.acl and searching(one.acl)) for one in directories]
+
+
 def restore(version: FileVersion, target: Path, *, replace: bool) -> bool:
     """Copy a version to ``target``, and return whether the copy has lost permissions. The version
     stays. Raises OSError; FileExistsError if the target exists, unless ``replace``."""
@@ -146,7 +159,7 @@ def restore(version: FileVersion, target: Path, *, replace: bool) -> bool:
     top = guarded_at(MOUNT, source)._replace(mode=stat.S_IMODE(version.mode))
     if not version.snapshot and stat.S_ISREG(version.status.st_mode):
         top = top._replace(acl=optional_xattr(MOUNT, source, ACL_XATTR))
-    above = guarded_from_path(MOUNT, source.parent), guarded_from_path(MOUNT, target.parent)
+    above = _guards_of(source), _guards_of(target)
     uid = MOUNT.user().uid
     mode = confined_mode(top, *above, uid)
     if uid not in (SUPERUSER, top.uid):  # the copy is this user's, and must not run as this user
