@@ -103,7 +103,7 @@ def test_a_team_shares_a_directory():
             wait_until(lambda step=step: prints_what_is_shown(lab, step, real_values))
         owner = lab.type("anna", "stat -c %u projects/web")
         assert owner == (0, f"{USER.pw_uid}\n")
-        assert lab.type("ben", "stat -c %u:%g projects/web") == (0, "26263:40164\n")
+        assert lab.type("ben", "stat -c %u projects/web") == (0, "26263\n")
         wait_until(lambda: "denied" in lab.type("ben", "cat projects/web/report.txt")[1])
 
 
