@@ -108,6 +108,7 @@ nav:
           - spec/servers.md
           - spec/health.md
           - spec/access-control.md
+          - spec/people.md
           - spec/offline.md
           - spec/transfers.md
           - spec/volumes.md

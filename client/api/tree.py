@@ -190,6 +190,7 @@ async def open_tree(
             tasks: trio.Nursery = await nursery.start(_hold_shielded_tasks)
         try:
             clients = await _clients(partial(open_client, tasks))
+            view = view._replace(root=clients.own.meta.access.now.volume or view.root)
             home = ConnectedCluster(clients, read_only=view.read_only, is_home=True)
             tree = ConnectedTree(Clusters(home, open_member, tasks), view, tasks, randomness)
             try:

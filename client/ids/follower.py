@@ -53,6 +53,7 @@ class IdFollower:
         """Called when ``ids`` has changed."""
         self._meta = meta
         self._disk = disk
+        self._waiting = trio.lowlevel.ParkingLot()
         self._followed = OwnAccess()
         """The access from which ``ids`` was built."""
 
@@ -74,18 +75,20 @@ class IdFollower:
 
     async def run(self) -> None:
         """Follow changes until cancelled. No notice reports a new account to a shared machine."""
-        waiting = trio.lowlevel.ParkingLot()
-        self.access.on_change.append(waiting.unpark_all)
+        self.access.on_change.append(self._wake)
         while True:
             if self._followed == self.access.now:
                 is_shared = self._followed.uid == ANY_BUT_ROOT
                 with trio.move_on_after(PEOPLE_POLL_MS / 1000 if is_shared else math.inf):
-                    await waiting.park()
+                    await self._waiting.park()
             try:
                 await self._refresh()
             except TideError as error:
                 log.debug("the id map is not refreshed: %s", error)
                 await trio.sleep(RETRY_MS / 1000)
+
+    def _wake(self) -> None:
+        self._waiting.unpark_all()
 
     async def _refresh(self) -> None:
         new = _Stored(self.access.now, await current_ids(self._meta))

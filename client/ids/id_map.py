@@ -23,8 +23,9 @@ from ...fs.attributes import Attributes
 from ...fs.errors import Code, TideError
 from ...fs.permissions import SUPERUSER, User
 
-IDS_XATTR = b"user.tidefs.ids"
-"""The ``IdMap`` as JSON, on any inode of a mount. Absent if the mount maps no ids."""
+IDS_XATTR = b"system.tidefs.ids"
+"""The ``IdMap`` as JSON, on any inode of a mount. Absent if the mount maps no ids. The kernel
+requires no permission for an attribute of this namespace."""
 
 
 class OwnUser(msgspec.Struct, frozen=True):
@@ -88,9 +89,9 @@ class IdMap(msgspec.Struct, frozen=True, dict=True):
         return self.cluster_uid(uid) if self.own is None else self.own.uid
 
     def acting_user(self, user: User) -> User:
-        """``acting_uid``, with the groups."""
+        """``acting_uid``, with the groups. The primary group stays first."""
         if self.own is not None:
-            return User(self.own.uid, self.own.groups)
+            return User(self.own.uid, [self.own.gid, *self.own.groups - {self.own.gid}])
         return User(self.cluster_uid(user.uid), [*map(self.cluster_gid, user.groups)])
 
     def checked_user(self, user: User) -> User:

@@ -3,7 +3,7 @@
 import os
 from collections.abc import Callable, Iterable
 from functools import partial
-from typing import Any
+from typing import Any, TypeVar
 
 import msgspec
 from msgspec.structs import replace
@@ -19,6 +19,8 @@ from ..vfs.core import Core
 from ..vfs.interface import Caller, FileSystem, Known, NewAttributes, OpenedFile, PagedRead
 from .follower import IdFollower
 from .id_map import IDS_XATTR, UNMAPPED
+
+T = TypeVar("T")
 
 _MEMBERS = [
     name for name in (*vars(FileSystem), *FileSystem.__annotations__) if not name.startswith("_")
@@ -118,7 +120,7 @@ class _Mapping:
 
     # --- callers
 
-    def _creating(self, call: Callable[..., Any], arguments: tuple[Any, ...]) -> Any:
+    def _creating(self, call: Callable[..., T], arguments: tuple[Any, ...]) -> T:
         """Make a call whose last argument is the ``Caller``."""
         caller = arguments[-1]
         uid, gid = self._follower.ids.creator(caller.uid, caller.gid)

@@ -54,7 +54,8 @@ def id_map_of(access: OwnAccess, people: People, local: LocalAccounts) -> IdMap:
     )
     unpaired = own_groups.difference(pairs.values())
     # The kernel must not take the user for a member of a cluster's group with the same number.
-    pairs |= _spares(set(local.groups) - pairs.keys(), {*own_groups, *local.groups, local.gid})
+    taken = {*own_groups, *(group.gid for group in people.groups), *local.groups, local.gid}
+    pairs |= _spares(set(local.groups) - pairs.keys(), taken)
     own = OwnUser(access.uid, access.gid, own_groups, unpaired)
     return IdMap(_permutation({local.uid: access.uid}), _permutation(pairs), own)
 

@@ -27,6 +27,7 @@ from ..errors import Code, TideError
 from ..limits import CONNECT_TIMEOUT_MS
 from ..messages.access import OWNER, Enrolled
 from ..messages.known_members import FILE, decode
+from ..messages.own_access import OwnAccess
 from ..ports import Ports
 from ..ports.network import Listener, Stream
 from ..ports.replace_file import replace_file_blocking
@@ -118,14 +119,7 @@ class Keyring:
     def store(self, enrolled: Enrolled, key: bytes, authority: bytes, at: Iterable[str]) -> None:
         """Store a new identity, replacing any earlier identity for the same cluster."""
         directory = self._directory / enrolled.cluster
-        limits = Limits(
-            enrolled.volume,
-            enrolled.read_only,
-            enrolled.uid,
-            enrolled.groups,
-            enrolled.until_s,
-            enrolled.gid,
-        )
+        limits = limits_of(enrolled)
         directory.mkdir(mode=0o700, parents=True, exist_ok=True)
         listed = directory / "addresses"
         known = listed.read_text().splitlines() if local_paths.exists(listed) else []
@@ -139,6 +133,19 @@ class Keyring:
             ("addresses", addresses.encode()),
         ):
             replace_file_blocking(directory / name, content)
+
+
+def limits_of(access: Enrolled | OwnAccess) -> Limits:
+    """The restrictions that the servers have stated."""
+    return Limits(
+        access.volume, access.read_only, access.uid, access.groups, access.until_s, access.gid
+    )
+
+
+def update_limits(directory: Path, limits: Limits) -> None:
+    """Store new restrictions on the identity in a directory. Raises OSError."""
+    if limits != limits_in(directory):
+        replace_file_blocking(directory / LIMITS, msgspec.json.encode(limits))
 
 
 def limits_in(directory: Path | None) -> Limits:

@@ -11,6 +11,7 @@ from msgspec.structs import replace
 
 from ....client.api.permissions import Permissions, current_user, is_superuser
 from ....client.api.results import stat_of
+from ....client.ids.id_map import IdMap
 from ....client.servers.interface import SessionCalls
 from ....fs import acl
 from ....fs.access.keyring import Limits
@@ -45,10 +46,10 @@ class Reports(NamedTuple):
     warn: Callable[[str], None] = lambda line: None
 
 
-def acting_user(limits: Limits, *, as_user: bool) -> User:
+def acting_user(limits: Limits, ids: IdMap, *, as_user: bool) -> User:
     """The user whose files a clone may have: the caller, or the only user of this machine."""
-    if as_user and not is_superuser():
-        return current_user()
+    if ids.own is not None or (as_user and not is_superuser()):
+        return current_user(ids)
     if limits.uid is None or limits.uid in (ANY_USER, ANY_BUT_ROOT):
         return User(SUPERUSER, ())
     return User(limits.uid, limits.groups)
@@ -100,7 +101,7 @@ class Cloning:
             if referral_epoch(found):
                 message = f"{path} is a referral: clone in its member cluster, or copy the files"
                 raise Failure(Exit.FAILURE, message, code=Code.NOT_SUPPORTED)
-        if self._user.uid == os.geteuid() != SUPERUSER:
+        if SUPERUSER not in (self._user.uid, os.geteuid()):
             await self._check_permissions(source, parent)
         if order.snapshot is None:
             if not self._user.owns(source):

@@ -10,7 +10,6 @@ from ....client.modes import mode_named
 from ....client.mount.snapshot_xattr import snapshot_shown
 from ....client.mount.status_file import Status, status_of
 from ....client.options import OPTIONS, DriverName, parse_options, split_words
-from ....fs.access.keyring import Keyring, keyring_directory
 from ....fs.attributes import PASSTHROUGH_XATTR
 from ....fs.errors import TideError
 from ...terminal.console import echo
@@ -87,18 +86,10 @@ def is_in_effect(word: str, present: Sequence[str], status: Status | None) -> bo
 
 
 def _check_may_write(mount: mountinfo.Mount) -> None:
-    """Failure(USAGE) if the mount cannot be writable: it shows a snapshot, has read-only access, or
-    uses passthrough."""
+    """Failure(USAGE) if the mount cannot be writable: it shows a snapshot, or uses passthrough."""
     if snapshot := snapshot_shown(mount.point):
         raise Failure(
             Exit.USAGE, f"{mount.point} shows the snapshot {snapshot}, which is read-only"
-        )
-    addresses = mount.source.removeprefix(mountinfo.SOURCE_PREFIX).split(",")
-    if Keyring(keyring_directory()).limits(addresses).read_only:
-        raise Failure(
-            Exit.USAGE,
-            f"{mount.point} stays read-only: this machine has read-only access; `tidefs access add`"
-            " on a server changes that",
         )
     if _uses_passthrough(mount.point):
         raise Failure(

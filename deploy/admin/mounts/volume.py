@@ -1,5 +1,6 @@
 """Determines the root directory and the mode of a new mount from the volumes of the cluster."""
 
+import os
 from collections.abc import Awaitable, Callable, Sequence
 from contextlib import suppress
 from pathlib import Path
@@ -9,12 +10,22 @@ from ....client.modes import Mode, mode_named
 from ....client.mount.remembered import remembered
 from ....client.mount.request import Route
 from ....client.options import OFFLINE_AFTER_MS, MountOptions
+from ....fs.access.keyring import (
+    Keyring,
+    Limits,
+    keyring_directory,
+    limits_in,
+    limits_of,
+    update_limits,
+)
 from ....fs.errors import Code, TideError
 from ....fs.ids import ROOT
-from ....fs.messages.meta import GetAttributes
+from ....fs.messages.meta import CloseSession, GetAttributes, OpenSession
+from ....fs.messages.own_access import OwnAccess
 from ....fs.messages.referrals import GetReferral, Location
 from ....fs.messages.volumes import ROOT_VOLUME, ListVolumes, Role, Volume, VolumeState
 from ....fs.ports.measuring import measured_timeout
+from ....fs.ports.randomness import RealRandomness
 from ....fs.round_trip import FIRST_CALL_ROUND_TRIPS
 from ...terminal.exits import Exit, Failure, failure_of
 from ..leader.group_view import GroupObserver
@@ -34,6 +45,28 @@ class VolumeRoot(NamedTuple):
     mode: Mode
     location: Location | None = None
     volume: Volume | None = None
+
+
+def current_limits(addresses: Sequence[str]) -> Limits:
+    """The limits of this machine, which may have changed since its enrolment. The keyring retains
+    them for the case that no leader answers soon."""
+    directory = Keyring(keyring_directory()).directory_for(addresses)
+    limits = limits_in(directory)
+    if directory is None or limits.uid is None:
+        return limits
+    nonce = RealRandomness().bytes(16)
+
+    async def query(leader: LeaderClient) -> OwnAccess | None:
+        request = OpenSession(nonce, os.uname().nodename, os.getpid(), is_passive=True)
+        opened = await leader.call(request)
+        await leader.call(CloseSession(opened.session))
+        return opened.access
+
+    with suppress(TideError, OSError):  # the mount reports a refusal; the keyring may be read-only
+        if (access := _ask(addresses, ConnectionSettings(), query, is_brief=True)) is not None:
+            limits = limits_of(access)
+            update_limits(directory, limits)
+    return limits
 
 
 def choose_volume(

@@ -15,9 +15,11 @@ from typing import NamedTuple, Protocol, TypeVar
 
 import trio
 
+from ....client.api.permissions import current_user
 from ....client.feed.reader import check_cursor, open_feed
 from ....client.fuse import mountinfo
 from ....client.fuse.st_ino import inode_of
+from ....client.ids.follower import current_ids
 from ....client.mount.snapshot_xattr import snapshot_shown
 from ....fs import long_paths
 from ....fs.attributes import Kind, referral_epoch
@@ -29,7 +31,7 @@ from ....fs.messages.feed import FEED_XATTR, Event, FeedOpened, FeedPage
 from ....fs.messages.meta import Lookup
 from ....fs.messages.referrals import GetReferral, Location
 from ....fs.messages.volumes import ListVolumes, Volume
-from ....fs.permissions import SUPERUSER, User
+from ....fs.permissions import SUPERUSER
 from ...terminal.exits import Exit, Failure
 from ..leader.member_clusters import applicant_with, member_target
 from ..leader.opening import open_target
@@ -145,7 +147,7 @@ def _watch_directly(
             return found
         directory, name = found
         recursive = wanted.recursive and not name
-        user = User(os.geteuid(), [os.getegid(), *os.getgroups()])
+        user = current_user(await current_ids(session.meta))
         reader = await open_feed(
             session.meta, directory, recursive=recursive, since=wanted.since, user=user
         )

@@ -31,6 +31,7 @@ from ....fs.messages.mount import (
 )
 from ..mounts.call import sync
 from ..mounts.client import MountClient, ask_mount, with_mount
+from ..mounts.ids import ids_at
 
 R = TypeVar("R", bound=Message)
 
@@ -180,8 +181,9 @@ async def _children(mount: MountClient, directory: Located) -> list[Located]:
 
 def _restore_attributes(path: Path, change: RefusedChange) -> None:
     mode = change.mode
+    ids = ids_at(path.parent)
     try:
-        os.lchown(path, change.uid, change.gid)
+        os.lchown(path, ids.local_uid(change.uid), ids.shown_gid(change.gid))
     except PermissionError:  # the inode belongs to the user who resolves
         mode &= ~(stat.S_ISUID | stat.S_ISGID)
     if change.action != Action.SYMLINK:

@@ -359,10 +359,11 @@ class AsyncAdmin:
         )
         to_volume = volume if to_volume is None else check.text("to_volume", to_volume)
         limits = limits_in(self._route.target.connection_settings.identity)
-        user = cloning.acting_user(limits, as_user=check.flag("as_user", as_user))
+        as_user = check.flag("as_user", as_user)
         if order.target == "/":
             raise order.exists()
         async with self._route.files() as tree:
+            user = cloning.acting_user(limits, tree.clusters.home.ids, as_user=as_user)
             leader = tree.vfs.core.meta
             top = functools.partial(top_of, self._route.target, leader)
             below = functools.partial(directory_below, leader, as_user=as_user)

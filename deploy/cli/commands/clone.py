@@ -10,6 +10,7 @@ import trio
 
 from ....client.api.permissions import current_user
 from ....client.fuse.mountinfo import Mount
+from ....client.ids.follower import current_ids
 from ....client.servers.interface import SessionCalls
 from ....fs import local_paths, long_paths
 from ....fs.access.keyring import limits_in
@@ -26,6 +27,7 @@ from ...admin.clones.rules import CloneOrder
 from ...admin.leader.batching import RequestSender, call_each
 from ...admin.leader.session import open_session
 from ...admin.mounts.call import check_connected, stats_of
+from ...admin.mounts.ids import ids_at
 from ...admin.progress import ProgressLines
 from ...admin.restores.mount_files import sync_directory
 from ...admin.results import Clone
@@ -192,13 +194,13 @@ async def _session(directory: SnapshotDirectory) -> AsyncIterator[tuple[SessionC
     """A session with the leader, on the way that this user has, and the user for whom it acts."""
     if directory.is_relayed:
         async with relay.relayed_session(directory) as relayed:
-            yield relayed, current_user()
+            yield relayed, current_user(ids_at(directory.path))
         return
     cluster = directory.target()
     cluster.check_running()
-    user = acting_user(limits_in(cluster.connection_settings.identity), as_user=True)
+    limits = limits_in(cluster.connection_settings.identity)
     async with open_session(cluster, cluster.metaserver_addresses()) as session:
-        yield session.meta, user
+        yield session.meta, acting_user(limits, await current_ids(session.meta), as_user=True)
 
 
 async def _directory_in(leader: RequestSender, volume: str, order: CloneOrder) -> int:

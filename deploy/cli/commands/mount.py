@@ -53,6 +53,7 @@ from ...admin.mounts.routes import MountRoutes
 from ...admin.mounts.volume import (
     VolumeRoot,
     choose_volume,
+    current_limits,
     role_notice,
     root_in_member,
     volume_with_root,
@@ -255,7 +256,9 @@ def mount(
                 " mount with it",
             )
         join(token, source)
-    limits = Keyring(keyring_directory()).limits(source.addresses)
+    is_chosen = takeover or root is not None
+    stored = Keyring(keyring_directory()).limits
+    limits = (stored if is_chosen or token else current_limits)(source.addresses)
     source = _checked(source, must_exist=bool(options.snapshot) or takeover)
     given = [f"-o{word}" for word in words]
     given += [] if snapshot is None else [f"--snapshot={snapshot}"]
