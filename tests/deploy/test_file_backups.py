@@ -193,6 +193,7 @@ def test_the_manual_brings_everything_back(program, cluster, make_cluster, stage
         fill(detached)
         old.set_quota("nästed", user=1001, inodes_max=1)  # below the usage
         old.set_quota("manifest", group=1003, bytes_max=1 << 28)
+        old.set_quota("manifest", default=True, inodes_max=5_000)
         old.set_trash_retention("nästed", 77)
         old.set_schedule("/b", daily=2)
         old.set_schedule("/a/deep", daily=3, volume="manifest")

@@ -7,7 +7,7 @@ from tidefs.deploy.terminal.exits import Exit
 from tidefs.tests.live_cluster import LiveCluster, temporary_stage
 from tidefs.tests.mount.team import CLUSTER_IDS, ME, WORKSTATION_LAB, Team
 
-pytestmark = [pytest.mark.mount, pytest.mark.ci]
+pytestmark = [pytest.mark.mount, pytest.mark.full]
 
 CAROL = CLUSTER_IDS["carol"]
 
@@ -47,6 +47,7 @@ def quotas(seat, *arguments):
     return [(row["kind"], row["name"], row["inodes"], row["inodes_max"]) for row in rows]
 
 
+@pytest.mark.ci
 def test_a_user_of_roots_mount_gets_the_status_but_no_quota_of_others(team):
     alice = guest_of(team, "office", "--trusted", "alice")
     team.admin("quota set", "root", "--user", "carol", "--files", 1)

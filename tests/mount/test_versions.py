@@ -19,7 +19,7 @@ from tidefs.tests.capabilities import require
 from tidefs.tests.live_cluster import LiveCluster, temporary_stage
 from tidefs.tests.mount.posix import as_user, mode_of
 
-pytestmark = [pytest.mark.mount, pytest.mark.ci, pytest.mark.requires("users")]
+pytestmark = [pytest.mark.mount, pytest.mark.full, pytest.mark.requires("users")]
 
 ANNA, BERT = 41234, 41235
 
@@ -86,6 +86,7 @@ def thesis(cluster):
     return directory
 
 
+@pytest.mark.ci
 def test_versions_come_from_all_snapshots_and_the_trash_and_each_content_once(thesis):
     text = thesis / "text"
     for content, directory, name in (
@@ -111,6 +112,7 @@ def test_versions_come_from_all_snapshots_and_the_trash_and_each_content_once(th
     assert run(ANNA, "versions", thesis)[0] == Exit.USAGE
 
 
+@pytest.mark.ci
 def test_a_restore_asks_before_it_replaces_a_file(thesis):
     text = thesis / "text"
     write(text, "old", mode=0o640)
@@ -138,6 +140,7 @@ def test_a_symbolic_link_is_restored_as_a_link(thesis):
     assert link.readlink() == Path("first")
 
 
+@pytest.mark.ci
 def test_what_was_private_stays_so(thesis):
     private = thesis / "private"
     private.mkdir(0o700)
@@ -159,6 +162,7 @@ def test_what_was_private_stays_so(thesis):
     assert ((private / "diary").read_text(), mode_of(private / "diary")) == ("secret", 0o600)
 
 
+@pytest.mark.ci
 def test_snapshot_list_names_the_snapshots_of_parents_that_have_the_directory(cluster, thesis):
     volume = thesis.parent / "volume"
     at = f"/{volume.relative_to(cluster.point)}"
@@ -178,6 +182,7 @@ def test_snapshot_list_names_the_snapshots_of_parents_that_have_the_directory(cl
     assert ("monday" in output, "permission denied" in errors) == (False, True)
 
 
+@pytest.mark.ci
 def test_the_trash_shows_who_deleted_a_file(thesis):
     for name, uid in (("first", ANNA), ("second", BERT)):
         write(thesis / name, name)
@@ -190,7 +195,7 @@ def test_the_trash_shows_who_deleted_a_file(thesis):
     assert " anna " in said(ANNA, "trash", "list", thesis)
 
 
-@pytest.mark.parametrize("mode", ["strict", pytest.param("coda", marks=pytest.mark.full)])
+@pytest.mark.parametrize("mode", [pytest.param("strict", marks=pytest.mark.ci), "coda"])
 def test_the_mount_of_a_subdirectory_reaches_the_trash_and_snapshots_above(cluster, thesis, mode):
     above = thesis.parent
     above.chmod(0o700)

@@ -226,7 +226,7 @@ def test_budgets_are_parts_of_the_default(cluster):
     cluster.do(SetQuota(*DEFAULT, 1000 * MIB, 10_000))
     assert OwnerKind.USER in cluster.state.tables.quotas.kinds_in(ROOT)
     assert reserve(cluster, session) == wanted
-    assert in_session(cluster, session, ReserveBudgets([DEFAULT], False)) is Code.INVALID
+    assert in_session(cluster, session, ReserveBudgets([DEFAULT], False)).code is Code.INVALID
 
 
 def test_cluster_version_6_has_no_default():
