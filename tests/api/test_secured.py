@@ -36,8 +36,11 @@ def invite(secured, tmp_path, monkeypatch):
 def test_a_machine_is_enrolled_limited_to_a_directory_and_revoked(invite, secured, fs, root):
     source = invite("notebook", "--path", root)
     token, _, address = source.partition("@")
+    own = secured.directory / "run" / "identity"  # with this, the owner needs no token
+    hidden = own.rename(own.with_name("hidden"))
     with pytest.raises(PermissionError, match="token"):
         tidefs.connect(address)
+    hidden.rename(own)
     with tidefs.connect(f"tidefs://{source}/") as limited:  # the Unix sockets are within reach
         version = limited.put("file", b"old").version
         limited.put("/../file", LARGE, if_version=version)
@@ -113,7 +116,7 @@ def test_a_staged_file_of_a_limited_machine_survives_its_session(invite, secured
 
 
 def test_instances_with_one_token_share_a_connection(invite):
-    options = {"source": invite("worker"), "skip_instance_cache": True}
+    options = {"source": invite("worker", "--trusted"), "skip_instance_cache": True}
     with fsspec.filesystem("tidefs", **options).connection as first:
         assert fsspec.filesystem("tidefs", **options).connection is first
 
