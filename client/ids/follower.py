@@ -4,11 +4,13 @@ import logging
 import math
 from collections.abc import Callable
 from contextlib import closing
+from typing import TYPE_CHECKING
 
 import msgspec
 import trio
 
 from ...fs.errors import TideError
+from ...fs.imports import on_demand
 from ...fs.limits import PEOPLE_POLL_MS
 from ...fs.messages.own_access import ANY_BUT_ROOT, OwnAccess
 from ...fs.messages.people import ListPeople
@@ -17,8 +19,12 @@ from ...fs.ports.replace_file import replace_file
 from ..servers.metaserver import MetaClient
 from ..servers.retry import time_limit
 from .id_map import UNMAPPED, IdMap
-from .local_accounts import local_accounts
-from .pairing import id_map_of, is_mapped, relevant
+
+if TYPE_CHECKING:
+    from . import local_accounts, pairing
+else:
+    local_accounts = on_demand(".local_accounts", __package__)
+    pairing = on_demand(".pairing", __package__)
 
 log = logging.getLogger(__name__)
 
@@ -34,12 +40,12 @@ class _Stored(msgspec.Struct, frozen=True):
 async def current_ids(meta: MetaClient) -> IdMap:
     """The id map for the access that a client knows. Raises TideError."""
     access = meta.access.now
-    if not is_mapped(access):
+    if access.gid is None and access.uid != ANY_BUT_ROOT:
         return UNMAPPED
     people = await meta.call(ListPeople())
-    named = relevant(access, people)
-    local = await trio.to_thread.run_sync(local_accounts, named, abandon_on_cancel=True)
-    return id_map_of(access, people, local)
+    named = pairing.relevant(access, people)
+    local = await trio.to_thread.run_sync(local_accounts.look_up, named, abandon_on_cancel=True)
+    return pairing.id_map_of(access, people, local)
 
 
 class IdFollower:

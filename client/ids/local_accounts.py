@@ -10,7 +10,7 @@ from ...fs.messages.people import People
 from .pairing import LocalAccounts
 
 
-def local_accounts(people: People) -> LocalAccounts:
+def look_up(people: People) -> LocalAccounts:
     """Call it in a thread: the name service may use the network (nsswitch.conf(5))."""
     return LocalAccounts(
         os.geteuid(),
@@ -21,9 +21,9 @@ def local_accounts(people: People) -> LocalAccounts:
     )
 
 
-def _ids_of(names: Iterable[str], look_up: Callable[[str], int]) -> dict[str, int]:
+def _ids_of(names: Iterable[str], id_of: Callable[[str], int]) -> dict[str, int]:
     found = {}
     for name in names:
         with suppress(KeyError):
-            found[name] = look_up(name)
+            found[name] = id_of(name)
     return found

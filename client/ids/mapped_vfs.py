@@ -1,5 +1,7 @@
 """The file system that a driver serves: the vfs with local ids, and within the machine's access."""
 
+from __future__ import annotations
+
 import os
 from collections.abc import Callable, Iterable
 from functools import partial

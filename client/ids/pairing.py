@@ -5,7 +5,7 @@ from collections.abc import Collection, Iterable, Mapping
 from itertools import count
 from typing import NamedTuple
 
-from ...fs.messages.own_access import ANY_BUT_ROOT, OwnAccess
+from ...fs.messages.own_access import OwnAccess
 from ...fs.messages.people import People
 from ...fs.permissions import SUPERUSER
 from .id_map import IdMap, OwnUser
@@ -26,11 +26,6 @@ class LocalAccounts(NamedTuple):
     gids: Mapping[str, int]
 
 
-def is_mapped(access: OwnAccess) -> bool:
-    """Whether a machine is personal or shared."""
-    return access.gid is not None or access.uid == ANY_BUT_ROOT
-
-
 def relevant(access: OwnAccess, people: People) -> People:
     """The users and groups that may be paired by name."""
     if access.gid is None:
@@ -39,7 +34,7 @@ def relevant(access: OwnAccess, people: People) -> People:
 
 
 def id_map_of(access: OwnAccess, people: People, local: LocalAccounts) -> IdMap:
-    """The map of a machine that ``is_mapped``."""
+    """The map of a personal or a shared machine."""
     named = relevant(access, people)
     users = [(local.uids[one.name], one.uid) for one in named.users if one.name in local.uids]
     groups = [(local.gids[one.name], one.gid) for one in named.groups if one.name in local.gids]

@@ -5,18 +5,15 @@ import grp
 import os
 import pwd
 import re
-from contextlib import ExitStack
 
 import pytest
-import trio
 from tidefs.fs import acl
 from tidefs.tests import tiers
 from tidefs.tests.mount.laptop import Laptop
-from tidefs.tests.mount.test_three_users import ROUNDS, STEPS, RealProcess, RealSystem
 from tidefs.tests.three_users.comparison import MismatchError
 from tidefs.tests.three_users.model import ROOT, TEAM, USERS, User
+from tidefs.tests.three_users.real_system import RealProcess, RealSystem, run_on
 from tidefs.tests.three_users.system import QUOTA_BYTES
-from tidefs.tests.three_users.workload import Workload
 
 pytestmark = [pytest.mark.full, pytest.mark.mount, pytest.mark.requires("root")]
 
@@ -73,21 +70,7 @@ def run(cluster, seed, breaking=None):
         machine.mount(breaking, re.search(r"tidefs mount (\S+)", said)[1])
         points.append(machine.point)
 
-    async def work(workload):
-        await workload.prepare()
-        await workload.begin_trash()
-        for _ in range(ROUNDS):
-            for _ in range(STEPS):
-                await workload.step()
-            await workload.check()
-
-    with ExitStack() as stack:
-        descriptors = [os.open(point, os.O_DIRECTORY) for point in points]
-        for descriptor in descriptors:
-            stack.callback(os.close, descriptor)
-        workload = Workload(MappedSystem(points, descriptors), seed)
-        trio.run(work, workload)
-    return workload
+    return run_on(points, seed, MappedSystem)
 
 
 @pytest.mark.parametrize("seed", tiers.seeds(1, quick=0))
