@@ -3,6 +3,7 @@
 import json
 
 import pytest
+from tidefs import admin
 from tidefs.deploy.terminal.exits import Exit
 from tidefs.tests.live_cluster import LiveCluster, temporary_stage
 from tidefs.tests.mount.team import CLUSTER_IDS, ME, WORKSTATION_LAB, Team
@@ -59,6 +60,11 @@ def test_a_user_of_roots_mount_gets_the_status_but_no_quota_of_others(team):
     assert "chunkserver" in said
     assert "quota" not in said
     assert [row[0] for row in quotas(alice, alice.point)] == ["user"]
+
+
+def test_an_unknown_name_is_a_value_error(cluster, team):
+    with pytest.raises(ValueError, match="have no user 'nobody here'"):
+        admin.set_quota(cluster.directory, "home", user="nobody here", bytes_max=1)
 
 
 def test_the_default_quota_limits_a_user_who_sees_it(team, bob):

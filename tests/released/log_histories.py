@@ -12,6 +12,7 @@ import msgpack
 from tidefs.fs.codec import convert, pack
 from tidefs.fs.messages.base import reply_type
 from tidefs.fs.messages.meta import Change
+from tidefs.fs.messages.quotas import SetQuota
 from tidefs.fs.messages.trash import RestoreEntries
 from tidefs.metaserver.state import entries
 from tidefs.tests.sim.harness.ports import EPOCH_NS
@@ -192,6 +193,13 @@ def unchecked_silence(log):
     scenes.lasting_silence(log)
 
 
+def unknown_quota(log):
+    """The kind of owner that version 7 gives to the default quota."""
+    log.lead("0.7", 6)
+    log.is_checked = False
+    log.do(SetQuota(1, 3, 0, 1, 1))
+
+
 HISTORIES = {
     **{
         f"version-{version}-by-{release}": partial(at_one_version, release=release, version=version)
@@ -208,6 +216,7 @@ HISTORIES = {
     "unchecked-migration": partial(unchecked, version=6, is_migrating=True),
     "unchecked-restore": unchecked_restore,
     "unchecked-silence": unchecked_silence,
+    "version-6-unknown-quota-by-0.7": unknown_quota,
 }
 
 

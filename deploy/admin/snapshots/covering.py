@@ -8,7 +8,7 @@ from pathlib import Path
 from typing import NamedTuple
 
 from ....client.fuse.st_ino import inode_of, member_inode_of
-from ....fs import long_paths
+from ....fs import local_paths, long_paths
 from ....fs.snapshot_inodes import FIRST, NAME, is_in_snapshot
 from ..mounts.call import mount_of
 from ..mounts.questions import past_views
@@ -61,7 +61,7 @@ def _candidates(
         if not directory.is_relative_to(point):
             break
         try:
-            if not directory.is_dir():
+            if not local_paths.is_directory(directory):
                 continue
             if not long_paths.call(os.access, directory, os.R_OK):
                 denied.append(directory)

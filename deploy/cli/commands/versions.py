@@ -6,7 +6,7 @@ from pathlib import Path
 
 import click
 
-from ....fs import long_paths
+from ....fs import local_paths, long_paths
 from ....fs.escapes import on_one_line
 from ....fs.process.quantities import format_size
 from ...admin.leader.paths import shown
@@ -94,7 +94,9 @@ def _restore(
             Exit.MISSING_PREREQUISITE,
             f"you may not read version {number}: ask its owner, or see `tidefs trash restore`",
         )
-    if exists(MOUNT, target) and not (target.is_symlink() or MOUNT.allows(target, os.W_OK)):
+    if exists(MOUNT, target) and not (
+        local_paths.is_symlink(target) or MOUNT.allows(target, os.W_OK)
+    ):
         raise Failure(
             Exit.MISSING_PREREQUISITE,
             f"you may not write to {target}: change its mode, or give another path with --to",

@@ -35,7 +35,7 @@ def connection(nowhere):
         ("remove_volume", ["a"], {"force": "false"}, "force must be True or False"),
         ("set_quota", ["a"], {"bytes_max": 1}, "either user or group"),
         ("set_quota", ["a"], {"user": 0, "group": 0, "bytes_max": 1}, "either user or group"),
-        ("set_quota", ["a"], {"user": "no such user", "bytes_max": 1}, "has no user"),
+        ("set_quota", ["a"], {"user": 0, "default": True, "bytes_max": 1}, "or default=True"),
         ("set_quota", ["a"], {"user": 0}, "nothing to change"),
         ("create_snapshot", ["/a/../b"], {}, "contains '..'"),
         ("remove_snapshot", ["/", "a\0"], {}, "null character"),
