@@ -49,9 +49,11 @@ from .metadata import FileCache, Metadata
 from .mount_xattrs import MountXattrs, OfflineReports, TreeSizeXattrs
 from .names import Names
 from .open_files import HandleTables, OpenFiles
+from .past_directories import PastDirectories
 from .prefetch.contents import ContentPrefetch
 from .prefetch.listings import Prefetch, TreeWalks
 from .privileges import Privileges
+from .questions import Questions
 from .recalls import Recalls
 from .revalidation import TimedRevalidation
 from .session_locks import SessionLocks
@@ -337,6 +339,7 @@ class Core:
             publishes_on_close=mode.session_semantics,
         )
         mount_xattrs.values.update(sizes.values)
+        self.past = PastDirectories(meta, self.metadata)
         self.xattrs = ExtendedAttributes(
             meta,
             self.metadata,
@@ -348,6 +351,7 @@ class Core:
             SnapshotXattrs(meta, environment.emulation),
             environment.feed,
             environment.clones,
+            Questions(meta, environment.emulation, self.past, sizes.send_changes),
         )
         self.privileges = Privileges(self.metadata, self.xattrs, self.kernel, mode)
 
@@ -385,6 +389,7 @@ class Core:
             self.prefetch,
             self._exclusive,
             self.locks.holdings,
+            self.past,
         )
         self.revalidation = None
         if mode.attributes.basis is ValidityBasis.UNTIL:

@@ -64,9 +64,9 @@ class _Retention(_Named):
 
 
 class _Quota(_Named):
-    """``owner`` is a name on this machine, or an id."""
+    """``owner`` is a name or an id. It is ignored for the default."""
 
-    kind: Literal["user", "group"]
+    kind: Literal["user", "group", "default"]
     owner: Any
     size: str | None = None
     inodes_max: int | None = None
@@ -110,8 +110,9 @@ def routes(context: Context) -> list[Route]:
         await admin.set_trash_retention(form.name, -(-duration_ms // 1000), yes=form.yes)
 
     async def set_quota(form: _Quota) -> Any:
-        limits = {"bytes_max": _bytes_max(form.size), "inodes_max": form.inodes_max}
-        return await admin.set_quota(form.name, **{form.kind: form.owner}, **limits)
+        options: dict[str, Any] = {form.kind: form.kind == "default" or form.owner}
+        options |= {"bytes_max": _bytes_max(form.size), "inodes_max": form.inodes_max}
+        return await admin.set_quota(form.name, **options)
 
     async def modes(request: Request) -> list[str]:
         return list(MODES)

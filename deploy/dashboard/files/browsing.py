@@ -8,12 +8,15 @@ from functools import partial
 from pathlib import PurePosixPath
 from typing import Any
 
+import trio
 from starlette.requests import Request
 
 from ....client.api.async_file_system import AsyncFileSystem
 from ....client.api.results import DirEntry, Stat
 from ....fs.limits import CHUNK_BYTES
-from ...admin.owners import owner_names
+from ...admin.mounts.questions import names_through
+from ...admin.owners import OwnerNames
+from ...admin.restores.server_files import in_thread
 from ...admin.results import Volume
 from ...admin.tasks import run_all
 from ..context import Context
@@ -77,7 +80,8 @@ async def _entry(context: Context, place: BrowsedPath, after: int) -> Fields:
             status = await fs.lstat(path)
         except FileNotFoundError:
             return {"path": str(path), "kind": "missing"}
-        found = await _with_details(fs, path, described(status), status)
+        names = await names_in(fs)
+        found = await _with_details(fs, path, described(status, names), status)
         found |= {"path": str(path), "tree": tree_of(status), "links": status.st_nlink}
         found |= {"occupied": status.st_blocks * 512, "changed_ns": status.st_ctime_ns}
         if found["tree"] == "snapshot":
@@ -89,15 +93,24 @@ async def _entry(context: Context, place: BrowsedPath, after: int) -> Fields:
                 else []
             )
             referrals = {volume.inode for volume in listed if volume.state == "referral"}
-            found |= await _page(fs, path, status, after, referrals)
+            found |= await _page(fs, path, status, after, referrals, names)
         elif status.is_file():
             found |= clients | await _chunks(fs, path, status, after)
         return found
 
 
-def described(status: Stat) -> Fields:
+async def names_in(fs: AsyncFileSystem) -> OwnerNames:
+    """The names for the ids that a connection shows."""
+
+    def getxattr(name: bytes) -> bytes:
+        return trio.from_thread.run(fs.getxattr, "/", name)
+
+    return await in_thread(lambda: names_through(getxattr))
+
+
+def described(status: Stat, names: OwnerNames) -> Fields:
     """The attributes that a row shows. The size of a directory is the number of its entries."""
-    owner, group = owner_names(status.st_uid, status.st_gid)
+    owner, group = names.of_file(status.st_uid, status.st_gid)
     return {
         "kind": _KINDS[stat.S_IFMT(status.st_mode)],
         "size": status.st_size,
@@ -127,7 +140,12 @@ async def _with_details(
 
 
 async def _page(
-    fs: AsyncFileSystem, path: PurePosixPath, status: Stat, after: int, referrals: set[int]
+    fs: AsyncFileSystem,
+    path: PurePosixPath,
+    status: Stat,
+    after: int,
+    referrals: set[int],
+    names: OwnerNames,
 ) -> Fields:
     limit = WHOLE_ENTRIES_MAX if status.st_size <= WHOLE_ENTRIES_MAX else PAGE_ENTRIES
     found = [child async for child in await fs.scandir(path, after=after, limit=limit + 1)]
@@ -136,7 +154,7 @@ async def _page(
     for child in found[:limit]:
         rows.append({"name": child.name, "kind": "unknown"})
         if (known := _status(child)) is not None:
-            rows[-1] |= described(known)
+            rows[-1] |= described(known, names)
             if known.st_ino in referrals:
                 rows[-1]["is_referral"] = True
             elif known.is_dir() or known.is_symlink():

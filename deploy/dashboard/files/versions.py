@@ -13,7 +13,7 @@ from ....fs.snapshot_inodes import is_in_snapshot, split
 from ...admin.tasks import run_all
 from ..context import Context
 from ..web import parameters
-from .browsing import Fields, described
+from .browsing import Fields, described, names_in
 from .places import BrowsedPath, connected, inode_number, number, version_of
 
 PAGE_SNAPSHOTS = 200
@@ -52,6 +52,7 @@ async def versions(context: Context, request: Request) -> Fields:
                 found[candidate] = status
 
         await run_all([partial(look_up, candidate) for candidate in page])
+        names = await names_in(fs)
     rows: list[Fields] = []
     previous = None
     for candidate in (candidate for candidate in page if candidate in found):
@@ -60,7 +61,8 @@ async def versions(context: Context, request: Request) -> Fields:
             rows[-1]["older"] += 1
         else:
             is_current = current is not None and identity and identity == _identity(current)
-            rows.append(_row(candidate, path, found[candidate]) | {"is_current": bool(is_current)})
+            row = described(found[candidate], names) | _row(candidate, path)
+            rows.append(row | {"is_current": bool(is_current)})
         previous = identity
     following = skip + PAGE_SNAPSHOTS if skip + PAGE_SNAPSHOTS < len(candidates) else None
     return {"versions": rows, "next": following, "denied": len(denied), "version": version}
@@ -105,9 +107,9 @@ def _identity(status: Stat) -> tuple[int, int] | None:
     return None if status.is_dir() else (live, status.st_ctime_ns)
 
 
-def _row(candidate: _Candidate, path: PurePosixPath, status: Stat) -> Fields:
+def _row(candidate: _Candidate, path: PurePosixPath) -> Fields:
     entry = path.relative_to(candidate.directory)
-    return described(status) | {
+    return {
         "directory": str(candidate.directory),
         "snapshot": candidate.snapshot.name,
         "entry": str(entry),
