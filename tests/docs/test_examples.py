@@ -4,6 +4,7 @@
 where it is then abridged by hand.
 """
 
+import getpass
 import os
 import re
 import socket
@@ -25,9 +26,10 @@ def local_steps(page):
 
 
 def as_printed(output, directory):
-    """Without lines of progress, and with the directory and the host name of the guide."""
+    """Without lines of progress, and with the directory, user and host name of the guide."""
     output = PROGRESS.sub("", output).replace(str(directory), HOME)
     output = re.sub(r"unix:\S+/", f"unix:{HOME}/cluster/run/", output)
+    output = re.sub(rf"(?<=:\d\d  ){re.escape(getpass.getuser())}(?= )", "ann", output)
     return re.sub(rf"(?<= ){re.escape(socket.gethostname())}(?=\s)", "alpha", output)
 
 

@@ -5,6 +5,7 @@ import os
 import stat
 from collections.abc import Callable, Iterator
 from contextlib import suppress
+from dataclasses import replace
 from functools import cache
 from itertools import count
 from pathlib import Path
@@ -142,7 +143,7 @@ def purgeable(found: FoundDeletions) -> FoundDeletions:
 def losses_of_purge(found: FoundDeletions) -> list[str]:
     """What ``purge`` would destroy."""
     names = found.names
-    size = format_size(sum(entry.size_bytes for entry in listing(MOUNT, found).entries))
+    size = format_size(sum(entry.size_bytes for entry in _unnamed(MOUNT, found, None, 0).entries))
     loss = f"This purges {console.count(names, 'deleted name')} ({size}) from the trash."
     return [loss] if names else []
 
@@ -185,13 +186,25 @@ def listing(
 ) -> TrashListing:
     """Describe the items of a search that the user owns or has deleted: without the ``skip``
     newest, and then only the ``newest``."""
+    listed = _unnamed(files, found, newest, skip)
+    if all(entry.deleter is None for entry in listed.entries):
+        return listed
+    names = files.owner_names(_hour_of(found.items[0]).original)
+
+    def named(entry: TrashEntry) -> TrashEntry:
+        name = "" if entry.deleter is None else names.name(OwnerKind.USER, entry.deleter)
+        return replace(entry, deleter_name=name)
+
+    return replace(listed, entries=tuple(map(named, listed.entries)))
+
+
+def _unnamed(files: Files, found: FoundDeletions, newest: int | None, skip: int) -> TrashListing:
     entries = []
     uid = files.user().uid
     deleted = [item for item in found.items if item.entry.is_deleted and item.is_of(uid)]
     deleted.sort(key=lambda item: item.entry.deleted_ns)
     end = max(0, len(deleted) - skip)
     older = 0 if newest is None else max(0, end - newest)
-    names = cache(lambda: files.owner_names(_hour_of(deleted[0]).original))
     for item in deleted[older:end]:
         try:
             status = files.lstat(item.path)
@@ -209,7 +222,6 @@ def listing(
                 size_bytes=0 if is_dir else status.st_size,
                 regular_file=stat.S_ISREG(status.st_mode),
                 deleter=deleter,
-                deleter_name="" if deleter is None else names().name(OwnerKind.USER, deleter),
             )
         )
     denied = tuple(map(str, found.denied))
