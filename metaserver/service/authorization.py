@@ -16,6 +16,7 @@ from typing import Any
 
 from msgspec.structs import replace
 
+from ...fs.access.machine_users import users_of
 from ...fs.attributes import Kind
 from ...fs.errors import Code, TideError
 from ...fs.limits import LEASE_BATCH_MAX
@@ -32,7 +33,6 @@ from ..sessions.leases import NO_SESSION
 from ..sessions.session_manager import SessionManager
 from ..state.ancestry import LINKED_DIRECTORIES_MAX
 from ..state.machine import State
-from ..state.machine_users import users_of
 from ..state.operations.feeds import check_closes
 from ..state.path_rights import PathRights
 from ..state.rights import Rights, inodes_of

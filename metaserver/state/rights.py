@@ -8,17 +8,27 @@ An inode in another volume is reported as missing, so that the machine cannot le
 are in use. The leader checks the path to an inode: see `path_rights.py`.
 
 ``NEEDS`` has the inodes and permissions that each request requires. A machine with limited access
-cannot send a request that it does not list.
+cannot send a request that it does not list. `fs/access/user_rights.py` decides about each.
 """
 
-from collections.abc import Callable, Iterable
-from enum import Enum, auto
-from typing import Any, NamedTuple
+from collections.abc import Callable
+from typing import Any
 
+from ...fs.access.machine_users import users_of
 from ...fs.access.rights import HiddenError
-from ...fs.acl import ACCESS, SET_GROUP_ID, decode
+from ...fs.access.user_rights import (
+    BUFFERED_NEEDS,
+    Need,
+    Needed,
+    Needs,
+    UserRights,
+    of_inode,
+    of_parent,
+    of_rename,
+)
+from ...fs.acl import ACCESS, decode
 from ...fs.acl import NAMES as ACLS
-from ...fs.attributes import Attributes, Kind
+from ...fs.attributes import Attributes
 from ...fs.errors import Code, TideError
 from ...fs.messages import (
     authority,
@@ -42,94 +52,28 @@ from ...fs.messages import (
 )
 from ...fs.messages.access import Access
 from ...fs.messages.base import Request
-from ...fs.permissions import READ, SEARCH, WRITE
+from ...fs.permissions import SEARCH
 from ...fs.replicated_limits import NAME_MAX_BYTES
 from ...fs.snapshot_inodes import DIRECTORY, TRASH, is_in_snapshot, is_in_trash, split
 from . import keys, trash_view
 from .history import Past
 from .kv import KeyValue
-from .machine_users import users_of
 from .role_rules import check_open_to_users
 from .tables.catalog import Tables
 from .tables.inode import Inode, decoded
 from .tables.xattrs import Xattrs
 
 
-class Need(Enum):
-    """A permission for an inode."""
-
-    VISIBLE = auto()
-    """No permission. The inode only has to be visible to the machine."""
-    READ = auto()
-    SEARCH = auto()
-    WRITE = auto()
-    """For a directory: to add names."""
-    WRITE_DATA = auto()
-    """Write permission for a file that is not set-user-id or set-group-id: a write must clear those
-    bits (chmod(2))."""
-    OWN = auto()
-    READ_OR_WRITE = auto()
-    """The permission to open a file in any mode. Without the rule ``write_only_files``: READ."""
-
-
-class Needed(NamedTuple):
-    """An inode, the permission required for it, and the name that is removed from it, if any."""
-
-    inode: int
-    need: Need
-    removed: bytes = b""
-
-
-Needs = Iterable[Needed]
-
-
-def _of_inode(need: Need) -> Callable[[Any], Needs]:
-    return lambda request: [Needed(request.inode, need)]
-
-
 def _of_inodes(need: Need) -> Callable[[Any], Needs]:
     return lambda request: [Needed(inode, need) for inode in request.inodes]
-
-
-def _of_parent(need: Need) -> Callable[[Any], Needs]:
-    return lambda request: [Needed(request.parent, need)]
 
 
 def _nothing(request: Request[Any]) -> Needs:
     return ()
 
 
-def _removal(request: meta.Unlink | meta.RemoveDirectory) -> Needs:
-    return [Needed(request.parent, Need.WRITE, request.name)]
-
-
-def _rename(request: meta.Rename | trash.Restore) -> Needs:
-    return [
-        Needed(request.parent, Need.WRITE, request.name),
-        Needed(request.new_parent, Need.WRITE, request.new_name),
-    ]
-
-
-def _link(request: meta.Link) -> Needs:
-    """Require what the kernel requires with fs.protected_hardlinks (proc(5))."""
-    return [Needed(request.inode, Need.WRITE_DATA), Needed(request.parent, Need.WRITE)]
-
-
 def _replacement(request: replace.Replace) -> Needs:
     return [Needed(request.inode, Need.OWN), Needed(request.parent, Need.WRITE, request.name)]
-
-
-def _set_attributes(request: meta.SetAttributes) -> Needs:
-    is_own = (request.mode, request.uid, request.gid, request.atime_ns, request.mtime_ns)
-    if any(value is not None for value in is_own):
-        yield Needed(request.inode, Need.OWN)
-    keeps_privileges = request.size is not None and not request.kill_privileges
-    yield Needed(request.inode, Need.WRITE_DATA if keeps_privileges else Need.WRITE)
-
-
-def _set_xattr(request: meta.SetXattr | meta.RemoveXattr) -> Needs:
-    is_plain = request.name.startswith(b"user.")
-    return [Needed(request.inode, Need.WRITE if is_plain else Need.OWN)]
 
 
 def _get_xattr(request: meta.GetXattr) -> Needs:
@@ -151,10 +95,6 @@ def _set_lock(request: locks.SetLock) -> Needs:
     return [Needed(request.inode, Need.READ if is_read_lock else Need.READ_OR_WRITE)]
 
 
-def _publish(request: meta.Publish) -> Needs:
-    return [Needed(request.inode, Need.WRITE_DATA), Needed(request.source, Need.OWN)]
-
-
 def _share_data(request: meta.ShareData) -> Needs:
     """Require what a copy requires."""
     return [Needed(request.inode, Need.WRITE_DATA), Needed(request.source, Need.READ)]
@@ -170,19 +110,20 @@ def _resume(request: meta.ResumeSession) -> Needs:
 
 
 NEEDS: dict[type[Request[Any]], Callable[[Any], Needs]] = {
-    meta.Lookup: _of_parent(Need.SEARCH),
-    meta.GetAttributes: _of_inode(Need.VISIBLE),
+    **BUFFERED_NEEDS,
+    meta.Lookup: of_parent(Need.SEARCH),
+    meta.GetAttributes: of_inode(Need.VISIBLE),
     meta.ReadLink: _read_link,
-    meta.ReadDirectory: _of_inode(Need.READ),
-    meta.ListXattrs: _of_inode(Need.VISIBLE),
+    meta.ReadDirectory: of_inode(Need.READ),
+    meta.ListXattrs: of_inode(Need.VISIBLE),
     meta.GetXattr: _get_xattr,
     meta.GetSpace: _nothing,
-    meta.Open: _of_inode(Need.READ),
-    meta.GetContent: _of_inode(Need.READ),
-    meta.GetExtents: _of_inode(Need.READ_OR_WRITE),
+    meta.Open: of_inode(Need.READ),
+    meta.GetContent: of_inode(Need.READ),
+    meta.GetExtents: of_inode(Need.READ_OR_WRITE),
     meta.GetLayout: _get_layout,
     meta.Release: _nothing,
-    meta.KeepUpload: _of_inode(Need.OWN),
+    meta.KeepUpload: of_inode(Need.OWN),
     meta.DiscardUpload: _nothing,  # the leader checks the owner of the upload
     meta.ReturnGrants: _nothing,  # only the session's own grants
     meta.ReportFailure: _nothing,  # the request presents a capability
@@ -198,28 +139,16 @@ NEEDS: dict[type[Request[Any]], Callable[[Any], Needs]] = {
     meta.CloseSession: _nothing,
     meta.GetReply: _nothing,  # only the machine's own sessions
     meta.CheckHistory: _nothing,
-    meta.Create: _of_parent(Need.WRITE),
-    meta.MakeDirectory: _of_parent(Need.WRITE),
-    meta.MakeSymlink: _of_parent(Need.WRITE),
-    meta.CreateUnnamed: _of_parent(Need.WRITE),
-    meta.Link: _link,
+    meta.CreateUnnamed: of_parent(Need.WRITE),
     replace.Replace: _replacement,
-    meta.Unlink: _removal,
-    meta.RemoveDirectory: _removal,
-    meta.Rename: _rename,
-    trash.Restore: _rename,
-    trash.RestoreEntries: _of_inode(Need.VISIBLE),
-    meta.SetAttributes: _set_attributes,
-    meta.SetXattr: _set_xattr,
-    meta.RemoveXattr: _set_xattr,
-    meta.Commit: _of_inode(Need.WRITE_DATA),
-    meta.Punch: _of_inode(Need.WRITE_DATA),
-    meta.Publish: _publish,
+    trash.Restore: of_rename,
+    trash.RestoreEntries: of_inode(Need.VISIBLE),
+    meta.Punch: of_inode(Need.WRITE_DATA),
     meta.ShareData: _share_data,
     meta.NoteReadings: _atime_updates,
-    tails.OpenTail: _of_inode(Need.WRITE_DATA),
+    tails.OpenTail: of_inode(Need.WRITE_DATA),
     tails.CloseTail: _nothing,  # only the session's own tail, whose file may be deleted
-    tails.GetKeptTail: _of_inode(Need.VISIBLE),
+    tails.GetKeptTail: of_inode(Need.VISIBLE),
     modlog.BeginLog: _nothing,
     modlog.ResumeJournal: _nothing,  # only the logs of the same machine
     modlog.Reintegrate: lambda request: [
@@ -230,40 +159,34 @@ NEEDS: dict[type[Request[Any]], Callable[[Any], Needs]] = {
         ),
     ],
     locks.SetLock: _set_lock,
-    locks.Unlock: _of_inode(Need.VISIBLE),
-    locks.Withdraw: _of_inode(Need.VISIBLE),
-    locks.TestLock: _of_inode(Need.VISIBLE),
+    locks.Unlock: of_inode(Need.VISIBLE),
+    locks.Withdraw: of_inode(Need.VISIBLE),
+    locks.TestLock: of_inode(Need.VISIBLE),
     locks.GetSessionLocks: _nothing,
     locks.ReclaimSession: _nothing,
-    leases.Claim: _of_inode(Need.VISIBLE),  # renaming a file needs a write lease on it
+    leases.Claim: of_inode(Need.VISIBLE),  # renaming a file needs a write lease on it
     leases.ClaimFree: _of_inodes(Need.VISIBLE),
     leases.Confirm: _of_inodes(Need.VISIBLE),
     leases.ReportStuck: _nothing,  # only the session's own write leases
     leases.GetContents: _of_inodes(Need.READ),
     prefetch.GetLayouts: _of_inodes(Need.READ),
     prefetch.ReadTree: _nothing,  # each directory is checked as for a ReadDirectory
-    tree_size.GetTreeSize: _of_inode(Need.READ),
-    own_snapshots.CreateOwnSnapshot: _of_inode(Need.OWN),
-    own_snapshots.RemoveOwnSnapshot: _of_inode(Need.OWN),
-    own_snapshots.SetOwnSchedule: _of_inode(Need.OWN),
-    own_snapshots.ListOwnSnapshots: _of_inode(Need.READ),
-    feed.OpenFeed: _of_inode(Need.READ),
+    tree_size.GetTreeSize: of_inode(Need.READ),
+    own_snapshots.CreateOwnSnapshot: of_inode(Need.OWN),
+    own_snapshots.RemoveOwnSnapshot: of_inode(Need.OWN),
+    own_snapshots.SetOwnSchedule: of_inode(Need.OWN),
+    own_snapshots.ListOwnSnapshots: of_inode(Need.READ),
+    feed.OpenFeed: of_inode(Need.READ),
     feed.ReadFeed: _nothing,  # each event is checked
     feed.ReportCloses: _of_inodes(Need.VISIBLE),  # files that it may not write are ignored
     volumes.ListVolumes: _nothing,
-    referrals.GetReferral: _of_inode(Need.VISIBLE),
-    referrals.CheckOpen: _of_inode(Need.VISIBLE),
+    referrals.GetReferral: of_inode(Need.VISIBLE),
+    referrals.CheckOpen: of_inode(Need.VISIBLE),
     raft.GetMember: _nothing,
 }
 
 
 # --- rights --------------------------------------------------------------------------------------
-
-_STICKY = 0o1000
-_SET_USER_ID = 0o4000
-_RUNS_AS_GROUP = SET_GROUP_ID | 0o010
-_CREATING = (meta.Create, meta.MakeDirectory, meta.MakeSymlink, meta.CreateUnnamed)
-_DEVICES = (Kind.CHARACTER_DEVICE, Kind.BLOCK_DEVICE)
 
 
 def check_rights(tables: Tables, machine: int, request: Request[Any]) -> None:
@@ -274,15 +197,15 @@ def check_rights(tables: Tables, machine: int, request: Request[Any]) -> None:
     Rights(tables, access).check(request)
 
 
-class Rights:
+class Rights(UserRights):
     """The rights of one machine in the current state. An inode that does not exist passes the
     check, so the request gets its usual reply."""
 
     def __init__(self, tables: Tables, access: Access) -> None:
+        super().__init__(users_of(access))
         self._tables = tables
         self._directory = access.directory
         self._volume = tables.accesses.volume_limit(access)
-        self._users = users_of(access)
         self._needs_open_volume = (
             tables.volume_roles.restrict and not access.volume and not self._users.is_root
         )
@@ -290,13 +213,7 @@ class Rights:
     def check(self, request: Request[Any]) -> None:
         """Raise a TideError that names the missing permission."""
         self.check_volume(request)
-        if self._users.is_root:
-            return
-        for needed in _needs(request):
-            if not self._permits(needed):
-                code = Code.NOT_PERMITTED if needed.need is Need.OWN else Code.ACCESS_DENIED
-                raise TideError(code, f"inode {needed.inode}, for {self._users.title}")
-        self._check_values(request)
+        self._check_user(request, _needs(request))
 
     def check_volume(self, request: Request[Any]) -> None:
         """Check only the volumes. No change of a file can alter the result: an inode stays in its
@@ -358,27 +275,6 @@ class Rights:
             return False
         return True
 
-    def _permits(self, needed: Needed) -> bool:
-        """Whether the user has a permission. The owner has all permissions, as in NFS (RFC 1813,
-        section 4.4): a file may have been opened, or changed offline, before its mode was
-        changed."""
-        if needed.need is Need.VISIBLE:
-            return True
-        inode, acl = self._find(needed.inode)
-        if inode is None or self._users.has_user(inode.uid):
-            return True
-        entries = None if acl is None else decode(acl)
-        wanted = _sufficient(needed.need, inode)
-        if not any(
-            self._users.permits(permission, inode.attributes(), entries) for permission in wanted
-        ):
-            return False
-        if not (needed.removed and inode.mode & _STICKY):
-            return True
-        # only its owner may remove it (inode(7))
-        removed = self._named(needed.inode, needed.removed)
-        return removed is None or self._users.has_user(removed.uid)
-
     def _find(self, number: int) -> tuple[Inode | None, bytes | None]:
         """An inode and its ACL, also in a snapshot or in the trash. ``.snapshots`` and ``.trash``
         have the permissions of their parent directory."""
@@ -393,67 +289,23 @@ class Rights:
             return trash_view.inode_with_acl(tables, shown)
         return None, None
 
-    def _named(self, directory: int, name: bytes) -> Inode | None:
+    def _acl(self, number: int) -> bytes | None:
+        return self._find(number)[1]
+
+    def _live(self, number: int) -> Attributes | None:
+        inode = self._tables.inodes.get(number)
+        return None if inode is None else inode.attributes()
+
+    def _named(self, directory: int, name: bytes) -> Attributes | None:
         tables = self._tables
+        inode = None
         if len(name) > NAME_MAX_BYTES:
             return None  # too long for a key
         if not is_in_snapshot(directory):
-            return tables.inodes.get(tables.names.resolve(directory, name))
-        return trash_view.inode_named(tables, directory, name) if is_in_trash(directory) else None
-
-    # --- values that only the superuser may set ----------------------------------------------
-
-    def _check_values(self, request: Request[Any]) -> None:
-        if isinstance(request, _CREATING):
-            is_own = self._users.has_user(request.uid) and self._users.has_group(request.gid)
-            _require(
-                is_own,
-                f"a file of user {request.uid} and group {request.gid}: the access of this machine"
-                f" is limited to {self._users.title} and the groups of that access",
-            )
-            if isinstance(request, meta.Create | meta.CreateUnnamed):
-                self._check_new_file(request)
-        elif isinstance(request, meta.SetAttributes):
-            self._check_attributes(request)
-        elif isinstance(request, meta.SetXattr | meta.RemoveXattr):
-            is_plain = request.name.startswith(b"user.") or request.name in ACLS
-            _require(is_plain, repr(request.name))
-        elif isinstance(request, meta.Rename):
-            _require(not request.flags & meta.RenameFlags.WHITEOUT, "a device")
-            self._check_moved(request)
-
-    def _check_new_file(self, request: meta.Create | meta.CreateUnnamed) -> None:
-        _require(getattr(request, "kind", Kind.FILE) not in _DEVICES, "a device")
-        directory = self._tables.inodes.get(request.parent)
-        if directory is not None and directory.mode & request.mode & SET_GROUP_ID:
-            _require(self._users.has_group(directory.gid), f"a program of group {directory.gid}")
-
-    def _check_attributes(self, request: meta.SetAttributes) -> None:
-        inode = self._tables.inodes.get(request.inode)
-        users = self._users
-        if inode is None:
-            return
-        _require(
-            request.uid in (None, inode.uid) or users.has_user(request.uid or 0), "another owner"
-        )
-        group = inode.gid if request.gid is None else request.gid
-        _require(group == inode.gid or users.has_group(group), f"a file of group {group}")
-        runs_as_group = (request.mode or 0) & SET_GROUP_ID and inode.kind is not Kind.DIRECTORY
-        _require(not runs_as_group or users.has_group(group), f"a program of group {group}")
-
-    def _check_moved(self, request: meta.Rename) -> None:
-        """Require write permission on a directory that gets another parent (rename(2), EACCES)."""
-        if request.parent == request.new_parent:
-            return
-        entries = [(request.parent, request.name)]
-        if request.flags & meta.RenameFlags.EXCHANGE:
-            entries.append((request.new_parent, request.new_name))
-        for parent, name in entries:
-            exists = self._tables.inodes.get(parent) is not None
-            inode = self._named(parent, name) if exists else None
-            if inode is not None and inode.kind is Kind.DIRECTORY:
-                may_write = self._permits(Needed(inode.number, Need.WRITE))
-                _require(may_write, f"directory {inode.number}")
+            inode = tables.inodes.get(tables.names.resolve(directory, name))
+        elif is_in_trash(directory):
+            inode = trash_view.inode_named(tables, directory, name)
+        return None if inode is None else inode.attributes()
 
 
 def inodes_of(request: Request[Any]) -> list[int]:
@@ -469,29 +321,9 @@ def _needs(request: Request[Any]) -> list[Needed]:
     return list(needs(request))
 
 
-def _sufficient(need: Need, inode: Inode) -> tuple[int, ...]:
-    """The permissions of which any one suffices for a user who does not own the inode."""
-    is_directory = inode.kind is Kind.DIRECTORY
-    if need is Need.READ_OR_WRITE and not is_directory:
-        return (READ, SEARCH, WRITE)
-    if need in (Need.READ, Need.READ_OR_WRITE):
-        return (READ,) if is_directory else (READ, SEARCH)  # executing implies reading
-    if need is Need.SEARCH:
-        return (SEARCH,)
-    has_privileges = inode.mode & _SET_USER_ID or inode.mode & _RUNS_AS_GROUP == _RUNS_AS_GROUP
-    if need is Need.OWN or (need is Need.WRITE_DATA and has_privileges):
-        return ()
-    return (WRITE | SEARCH,) if is_directory else (WRITE,)
-
-
 def _stored(kv: KeyValue, number: int) -> tuple[Inode | None, bytes | None]:
     packed = kv.get(keys.numbered(keys.INODE, number)) if 0 < number <= keys.NUMBER_MAX else None
     if packed is None:
         return None, None
     inode = decoded(packed)
     return inode, Xattrs(kv).get(number, ACCESS) if inode.xattrs else None
-
-
-def _require(is_allowed: bool, what: str) -> None:
-    if not is_allowed:
-        raise TideError(Code.NOT_PERMITTED, what)

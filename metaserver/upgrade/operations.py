@@ -7,6 +7,7 @@ from typing import Any, NoReturn
 
 from msgspec.structs import replace
 
+from ...fs.access.user_rights import Need, Needed
 from ...fs.codec import Buffer
 from ...fs.errors import Code, TideError
 from ...fs.messages.access import AddAccess, RemoveAccess
@@ -20,7 +21,7 @@ from ..state.effects import Context
 from ..state.entries import CorrectRecords, NoteBackup, SilenceSession
 from ..state.operations import access, lock
 from ..state.records import Totals
-from ..state.rights import Need, Needed, Rights
+from ..state.rights import Rights
 from ..state.tables.catalog import OPERATIONS, Perform, Row, Tables
 from .refusals import Refusal, refusals_at
 from .rules import Rules

@@ -10,6 +10,7 @@ from enum import Enum, auto
 from typing import NamedTuple
 
 from ....fs import acl
+from ....fs.access.machine_users import users_of
 from ....fs.access.rights import HiddenError
 from ....fs.attributes import Attributes, Kind
 from ....fs.errors import Code
@@ -19,7 +20,6 @@ from ....fs.messages.own_access import ANY_USER
 from ....fs.permissions import READ, SEARCH, SUPERUSER, User, permits
 from ..ancestry import DEPTH_MAX
 from ..machine import State
-from ..machine_users import users_of
 from ..path_rights import PathRights
 from ..tables.feeds import DirectoryState, EntryState, Recorded
 from .recording import present_state

@@ -10,6 +10,7 @@ stay in ``earlier/trash_bins.py`` until they expire.
 from collections.abc import Iterable
 from typing import NamedTuple
 
+from ....fs.access.machine_users import NOBODY_ID
 from ....fs.codec import Buffer, pack, unpack_stored
 from ....fs.messages.access import Access
 from ....fs.messages.own_access import ANY_BUT_ROOT, ANY_USER
@@ -19,7 +20,6 @@ from .. import keys
 from ..earlier.trash_bins import Bins
 from ..effects import Context
 from ..kv import KeyValue
-from ..machine_users import NOBODY_ID
 from .dentries import Dentry
 from .inode import Inode
 from .inodes import Inodes

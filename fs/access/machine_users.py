@@ -6,11 +6,11 @@ that. So such a machine may do whatever any user other than root may do.
 
 from typing import Protocol
 
-from ...fs.acl import Acl, Tag
-from ...fs.attributes import Attributes
-from ...fs.messages.access import Access
-from ...fs.messages.own_access import ANY_BUT_ROOT, ANY_USER
-from ...fs.permissions import SUPERUSER, User, permits
+from ..acl import Acl, Tag
+from ..attributes import Attributes
+from ..messages.access import Access
+from ..messages.own_access import ANY_BUT_ROOT, ANY_USER, OwnAccess
+from ..permissions import SUPERUSER, User, permits
 
 NOBODY_ID = 65_534
 _UNNAMED = -1
@@ -82,7 +82,7 @@ class _AnyButRoot:
         return uid or NOBODY_ID, gid or NOBODY_ID
 
 
-def users_of(access: Access) -> MachineUsers:
+def users_of(access: Access | OwnAccess) -> MachineUsers:
     """The users of a machine."""
     if access.uid == ANY_BUT_ROOT:
         return _AnyButRoot()
