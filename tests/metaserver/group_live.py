@@ -43,25 +43,25 @@ class SetClock(PatientClock):
 class Member(Metaserver):
     """A member of the group. Its disk survives restarts."""
 
-    def __init__(self, directory, server, founders, nursery, **options):
+    def __init__(self, directory, place, founders, nursery, **options):
         super().__init__(
             directory,
             nursery,
-            server=server,
-            listen=[address_of(directory, server)],
-            host="here",
+            server=place.server,
+            listen=place.addresses,
+            host=place.host,
             members=[
-                MemberConfig(server=n, host="here", addresses=[address_of(directory, n)])
-                for n in founders
+                MemberConfig(server=one.server, host=one.host, addresses=one.addresses)
+                for one in founders
             ],
             raft_heartbeat=Duration(20),
             election_timeout=Duration(300),  # each step can be slow on a busy machine
             session_lease=Duration(5_000),
             **options,
         )
-        self.server = server
-        self.address = address_of(directory, server)
-        self.place = ServerAddress(server, "here", [self.address])
+        self.server = place.server
+        (self.address,) = place.addresses
+        self.place = place
         self.running = False
         self.clock = SetClock()
 
@@ -78,6 +78,10 @@ class Member(Metaserver):
         await super().start()
         self.running = True
         return self
+
+    async def _run(self, *, task_status):
+        await super()._run(task_status=task_status)
+        self.running = False
 
     async def stop(self, *, crash=False):
         self.running = False
@@ -119,8 +123,13 @@ class LiveGroup:
         self.founders = list(range(1, count + 1))
         self.members = {n: self._member(n) for n in self.founders}
 
-    def _member(self, server):
-        return Member(self.directory, server, self.founders, self.nursery, **self.options)
+    def _member(self, server, **options):
+        founders = [*map(self._place_of, self.founders)]
+        options = self.options | options
+        return Member(self.directory, self._place_of(server), founders, self.nursery, **options)
+
+    def _place_of(self, server):
+        return ServerAddress(server, "here", [address_of(self.directory, server)])
 
     async def start(self):
         for member in self.members.values():
@@ -128,11 +137,15 @@ class LiveGroup:
             await member.start()
         return self
 
-    async def newcomer(self, server):
+    async def newcomer(self, server, **options):
         """Start another member, which waits to be added to the group."""
-        self.members[server] = member = self._member(server)
+        self.members[server] = member = self._member(server, **options)
         await member.format(join=True)
         return await member.start()
+
+    async def spare(self, server):
+        """Start another member, which offers itself to the group."""
+        return await self.newcomer(server, join=[member.address for member in self.up()])
 
     def up(self):
         return [member for member in self.members.values() if member.running]

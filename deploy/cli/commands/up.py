@@ -1,6 +1,7 @@
 """``tidefs up``: create a cluster on this machine, or start its stopped servers."""
 
 from contextlib import suppress
+from pathlib import Path
 
 import click
 
@@ -17,6 +18,7 @@ from ...admin.leader.rpc_client import RpcClient, run_with_client
 from ...admin.leader.sources import parse_directory
 from ...admin.leader.target import Target, connection_settings_of, observer_of
 from ...admin.reports.overview import summary
+from ...admin.servers.boot_service import check_service_possible, start_service
 from ...admin.servers.chunkserver_commands import wait_detected
 from ...admin.servers.supervision import supervise, waiting_for
 from ...local_cluster.access import check_own_address
@@ -28,7 +30,7 @@ from ...local_cluster.mount_refs import keep_running, keeps_running
 from ...local_cluster.supervisor import sole_supervisor
 from ...terminal.console import echo, shell_word
 from ...terminal.exits import Exit, Failure
-from .common import print_lines
+from .common import print_lines, service_option
 
 CHUNKSERVERS_DEFAULT = 3
 QUIET_WAIT_MS = 2_000
@@ -64,11 +66,12 @@ QUIET_WAIT_MS = 2_000
     help="The host name or IP address at which other machines reach this one. The command then"
     " prints the `tidefs join` line for them. Default: only this machine reaches the cluster.",
 )
+@service_option
 @click.option(
     "--foreground",
     is_flag=True,
     help="Supervise the servers of this machine: restart them when they crash, and stop them at"
-    " SIGTERM. `tidefs install-helpers --systemd DIR` writes a service that runs this.",
+    " SIGTERM. This is what the service of --service runs.",
 )
 @click.option(
     "--no-create", is_flag=True, help="Fail if DIR contains no cluster, instead of creating one."
@@ -98,6 +101,7 @@ def up(
     chunkservers: int | None,
     replicas: int | None,
     address: str,
+    service: bool,
     foreground: bool,
     no_create: bool,
     replaced: tuple[str, ...],
@@ -119,23 +123,15 @@ def up(
         check_shape(_shape(*wanted, address))
         if address:
             check_own_address(address)
+    if service:
+        _check_service(path, foreground=foreground)
     path = make_directory(path)
     with locked(path, echo):
         cluster, made = open_or_create(path, _shape(*wanted, address), address)
         if not made:
             _check_same(cluster, *wanted)
-        if address and cluster.file.address not in ("", address):
-            raise Failure(
-                Exit.USAGE,
-                f"the servers in {path} have the address {cluster.file.address}: `tidefs cluster"
-                f" readdress {path} {address}` changes that",
-            )
-        if address and address != cluster.file.address:
-            raise Failure(
-                Exit.USAGE,
-                f"the cluster in {path} was created without this address: `tidefs access enable"
-                f" {path} --address {address}` changes that",
-            )
+        if address:
+            _check_same_address(cluster, address)
         cluster.check_release()
         lock = context.with_resource(sole_supervisor(path)) if foreground else None
         cluster.repair(damaged, echo)
@@ -144,7 +140,9 @@ def up(
             keep_running(path)
         if not foreground:
             cluster.check_address()  # even if all servers are running
-        started = Started([], {}) if foreground else cluster.start(echo)
+        started = Started([], {}) if foreground or service else cluster.start(echo)
+    if service:
+        started = start_service(cluster)
     if lock is not None:
         supervise(cluster, lock)
         return
@@ -154,6 +152,12 @@ def up(
     if address:
         print_lines(invite_machines(Target(str(cluster.directory))))
     context.exit(Exit.OK if all(removed) and not started.failures else Exit.PARTIAL)
+
+
+def _check_service(path: Path, *, foreground: bool) -> None:
+    if foreground:
+        raise click.UsageError("give either --service or --foreground")
+    check_service_possible(path)
 
 
 def _remove_disk(cluster: Cluster, name: str, path: str) -> bool:
@@ -188,6 +192,22 @@ def _shape(
         raises_replicas=replicas is None,
         stays_single=metaservers == 1,
     )
+
+
+def _check_same_address(cluster: Cluster, address: str) -> None:
+    path = cluster.directory
+    if cluster.file.address not in ("", address):
+        raise Failure(
+            Exit.USAGE,
+            f"the servers in {path} have the address {cluster.file.address}: `tidefs cluster"
+            f" readdress {path} {address}` changes that",
+        )
+    if address != cluster.file.address:
+        raise Failure(
+            Exit.USAGE,
+            f"the cluster in {path} was created without this address: `tidefs access enable"
+            f" {path} --address {address}` changes that",
+        )
 
 
 def _check_same(
