@@ -432,6 +432,7 @@ def assemble(
         ),
         clones=clones,
         rivals=meta.rivals,
+        access=meta.access,
         overview=overview,
         feed=feed,
         salvage=NoSalvage() if store is None else StoredSalvage(store, tasks),

@@ -238,7 +238,13 @@ class Flusher:
         session = self._meta.session
         began_ns = self._clock.wall_ns()
         self._in_place.forget()
-        shift = await self._sender.replace_forgotten(self._log.taken)
+        try:
+            shift = await self._sender.replace_forgotten(self._log.taken)
+        except TideError as refusal:
+            if refusal.code is not Code.READ_ONLY:
+                raise
+            self._give_up(refusal)  # this machine has become read-only
+            return
         await end_if_stopped()
         self._begun_in = session
         self._used_ns = began_ns

@@ -106,6 +106,8 @@ class Replay:
         self._tails = tails
         self._places = cache(places)  # it scans the dentry cache
         self._batch_max = REINTEGRATED_AT_ONCE_MAX
+        self._selected = REINTEGRATED_AT_ONCE_MAX
+        """The most changes that the last batch can have had."""
         self._fence: list[Guard] = []
         """The further guards of the decision about the first change."""
         self._leased = 0
@@ -119,6 +121,7 @@ class Replay:
         self._fence = []
         together = takewhile(lambda record: not self._is_alone(record), records[: self._batch_max])
         batch = self._guardable(together) or [records[0]]
+        self._selected = len(batch)
         if self._log.session_has_expired:
             await self._observe(batch, session)
         return list(takewhile(self._rule.is_plain, batch))
@@ -323,6 +326,17 @@ class Replay:
         """Record that the servers have refused the change at this position of a batch."""
         self._rule.refused(record, error)
         self._note_batch(position, is_refused=True)
+
+    def forbidden(self, first: Record, error: TideError) -> None:
+        """Record that the limits of this machine forbid a part of the batch that begins with this
+        change. The changes are then sent singly."""
+        if self._selected > 1:
+            self._batch_max = 1
+        elif self._log.session_has_expired:  # another client may have removed an inode
+            self._rule.refused(first, error)
+        else:
+            code = Code.ACCESS_DENIED if error.code is Code.STALE_HANDLE else error.code
+            first.loss = TideError(code, "the access of this machine has changed meanwhile")
 
     def guard_failed(self) -> None:
         """Record that an inode has changed since it was observed."""

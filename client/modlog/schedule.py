@@ -12,7 +12,7 @@ import math
 
 import trio
 
-from ...fs.errors import TideError
+from ...fs.errors import Code, TideError
 from ...fs.limits import FEED_WRITE_BACK_MS, WRITE_BACK_MS
 from ..servers.interface import MetaServers
 from .budgets import IDLE_MS, Budgets
@@ -93,6 +93,8 @@ class SendSchedule:
             except TideError as error:
                 if self._log.count:
                     log.warning("%d changes cannot be sent yet: %s", self._log.count, error)
+                elif error.code is Code.READ_ONLY:  # this machine gets no log any more
+                    continue
                 # The changes stay in the log. The pause keeps a lasting error from causing a busy
                 # loop.
                 await trio.sleep(WRITE_BACK_MS / 1000)

@@ -24,6 +24,7 @@ from ..cache.dentries import CachedNames, Places
 from ..leases.table import LeaseTable
 from ..salvage.changes import LostChange, Outcome, Salvage
 from ..servers.interface import LockOwner, MetaServers
+from ..servers.known_access import KnownAccess
 from .aftermath import Aftermath
 from .decisions import Detach, Drop, MakeCopy, Merge, Send, Write
 from .in_place_sync import InPlaceSyncs
@@ -44,6 +45,8 @@ log = logging.getLogger(__name__)
 
 _UNANSWERED = frozenset({Code.SESSION_EXPIRED, Code.TIMED_OUT, Code.NOT_CACHED, Code.ACCESS_DENIED})
 """After these errors a batch may have been executed."""
+_OUT_OF_LIMITS = frozenset({Code.READ_ONLY, Code.STALE_HANDLE, Code.ACCESS_DENIED})
+"""With these errors the leader refuses a whole batch of a limited machine, or its chunks."""
 
 Mispredicted = Callable[[list[int], TideError | None], None]
 """Called when inodes differ from the prediction; with the error, if a change of them is lost."""
@@ -162,6 +165,7 @@ class Transmission:
         users: WriteBackUsers,
         mispredicted: Mispredicted,
         uses_space: Callable[[], None],
+        access: KnownAccess,
         *,
         only_whole_files: bool,
     ) -> None:
@@ -186,6 +190,8 @@ class Transmission:
         self._users = users
         self._mispredicted = mispredicted
         self._uses_space = uses_space
+        self._access = access
+        access.on_change.append(self._access_changed)
         self._only_whole_files = only_whole_files
         self._in_doubt: _Batch | None = None
         """The batch that was sent, until its outcome is known."""
@@ -198,12 +204,35 @@ class Transmission:
         try:
             # A batch in doubt comes first: its outcome decides which changes are still to be sent.
             await (self._send_next() if self._in_doubt is None else self._probe(self._in_doubt))
+        except TideError as error:
+            if not self._is_out_of_limits(error):
+                raise
+            await self._forbid(error)
         finally:
             # Also after a failure: another client's recall may be waiting for this lease.
             if replay is not None:
                 replay.return_lease()
         while replay is not None and self.must_review:
             self._notify(await replay.review_next(self.stale_locks, self._meta.session))
+
+    def _access_changed(self) -> None:
+        """The servers may now refuse a change on which later ones depend."""
+        if self._log.count:
+            self.begin_replay()
+
+    def _is_out_of_limits(self, error: TideError) -> bool:
+        """A machine whose access is revoked has no link. It retains its changes."""
+        is_limited = self._access.now.is_limited and self._meta.is_linked
+        return is_limited and error.code in _OUT_OF_LIMITS and self._log.count > 0
+
+    async def _forbid(self, error: TideError) -> None:
+        """Handle a refusal that names no change. The leader may have refused only the repetition of
+        a batch that it had applied."""
+        first = next(iter(self._log))
+        if self._in_doubt is not None:
+            await self._probe(self._in_doubt)
+        if next(iter(self._log), None) is first:
+            self.begin_replay().forbidden(first, error)
 
     @property
     def must_review(self) -> bool:
@@ -365,7 +394,8 @@ class Transmission:
         try:
             reply = await self._meta.call(request, payload, session=session)
         except TideError as error:
-            if error.code not in _UNANSWERED and self._in_doubt is batch:
+            is_unanswered = error.code in _UNANSWERED or self._is_out_of_limits(error)
+            if not is_unanswered and self._in_doubt is batch:
                 self._in_doubt = None
                 self._users.accepted(())
             raise

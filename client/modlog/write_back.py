@@ -12,7 +12,8 @@ the servers would send, and the change goes into the write-back log. The log is 
 and if this client dies the servers have a prefix of its changes. Chunk data of new files is on the
 chunkservers before the batch that refers to it is sent.
 
-Under a quota, a change is applied locally only if this mount's budgets cover it (`budgets.py`).
+Under a quota, a change is applied locally only if this mount's budgets cover it (`budgets.py`), and
+with limited access only if the servers will allow it (`own_rights.py`).
 
 The log outlives the session. When the session expires, other clients may change the same inodes.
 The log is then *replayed*: `rule.py` decides about each change. A change that cannot be applied is
@@ -65,6 +66,7 @@ from ...fs.messages.modlog import JournalResumed
 from ...fs.ports.clock import Clock
 from ..leases.table import LeaseTable
 from ..servers.interface import LockOwner, MetaServers
+from ..servers.known_access import KnownAccess
 from ..servers.write_window import WriteWindow
 from .budgets import Budgets, Charges, charges_of
 from .chunks_ahead import ChunksAhead
@@ -74,6 +76,7 @@ from .in_place_sync import InPlaceSyncs
 from .journaling import Journaling
 from .log import BufferedFile, LoggedCloses, Record, SentBatch, WriteBackLog
 from .ordering import RequestOrder
+from .own_rights import OwnRights
 from .predict import PREDICTORS, ExclusiveView, Prediction
 from .schedule import SendSchedule
 from .sender import BatchSender
@@ -110,12 +113,14 @@ class WriteBack:
         in_place: InPlaceSyncs,
         space: ClusterSpace,
         budgets: Budgets,
+        rights: OwnRights,
         journal: Journaling | None,
         watched: Container[int],
         enabled: bool,
         only_whole_files: bool,
     ) -> None:
         self.enabled = enabled
+        self.rights = rights
         self._journal = journal
         self.streams: Collection[int] = () if journal is None else journal.streams
         """The files with buffered data that the journal lacks: see ``secure``."""
@@ -166,6 +171,8 @@ class WriteBack:
         # A change in flight will raise the versions of its inode, so a prediction would be wrong.
         busy = self._bypassing
         if predicted is None or (busy and any(after.inode in busy for after in predicted.after)):
+            return None
+        if self.rights.is_limited and not self.rights.allows(request, predicted.before):
             return None
         record = _record_of(request, payload, now_ns, predicted)
         record.is_append = appends
@@ -290,7 +297,7 @@ class WriteBack:
         if not self._flusher.accepts() or self._space.free_bytes < WRITE_BACK_FREE_MIN_BYTES:
             return None
         known = self._view.attributes(file.inode)
-        if known is None:
+        if known is None or (self.rights.is_limited and not self.rights.may_modify(known)):
             return None
         # The new ``stored_bytes`` must be predictable, which it is not if a write may fill a hole.
         if self._log.is_new(file.inode):
@@ -570,6 +577,7 @@ def new_write_back(
     renumbered: Renumbered,
     users: WriteBackUsers,
     journal: Journaling | None,
+    access: KnownAccess,
     *,
     watched: Container[int],
     enabled: bool,
@@ -593,6 +601,7 @@ def new_write_back(
         users,
         mispredicted,
         space.refresh,
+        access,
         only_whole_files=only_whole_files,
     )
 
@@ -637,6 +646,7 @@ def new_write_back(
         in_place=in_place,
         space=space,
         budgets=budgets,
+        rights=OwnRights(access, view),
         journal=journal,
         watched=watched,
         enabled=enabled,

@@ -40,6 +40,7 @@ from ..takeover_record import LinkRecord, SessionRecord
 from .counters import Counters, TransferMeter
 from .feed_signals import FeedSignals
 from .interface import ReclaimEvents, SessionEvents
+from .known_access import KnownAccess
 from .known_history import KnownHistory
 from .known_rivals import KnownRivals
 from .leader_clock import LeaderClock
@@ -317,6 +318,7 @@ class LinkKeeper:
         """When the last link ended, on trio's clock. Infinite until its end is noticed."""
         self.clock = LeaderClock(ports.clock)
         self.rivals = KnownRivals()
+        self.access = KnownAccess()
         self._now_ns = self.clock.elapsed_ns
         self._ports = ports
         self._members = Members(addresses, owner.host, None if memory is None else memory.learned)
@@ -556,6 +558,7 @@ class LinkKeeper:
         opened = await peer.call(request)
         self.clock.observe(opened.wall_ns, sent_ns)
         self.rivals.learn(opened.rivalry)
+        self.access.learn(opened.access)
         if opened.history != self.history:
             self._give_up_silent()  # session ids repeat in another history
         self._nonce = b""
@@ -625,6 +628,7 @@ class LinkKeeper:
         if self.session is session:
             self.lease_end_ns = max(self.lease_end_ns, sent_ns + lease_ms * NS_PER_MS)
             self.rivals.learn(alive.rivalry)
+            self.access.learn(alive.access)
 
     async def _keep_alive(self, link: Link) -> None:
         """Renew the session lease periodically until the link ends."""

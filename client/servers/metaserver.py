@@ -114,6 +114,7 @@ class MetaClient:
         self._links = LinkKeeper(ports, addresses, owner, self._opens, events, readdress, memory)
         self.clock = self._links.clock
         self.rivals = self._links.rivals
+        self.access = self._links.access
         self.client = owner.client
         self._slots = SlotTable(self._links)
         self._retries = RequestRetries(ports, self._links, self.counters, self._release_unused)

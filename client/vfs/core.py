@@ -34,6 +34,7 @@ from ..options import AccessTimes
 from ..salvage.changes import Salvage
 from ..servers.chunks.client import ChunkClient
 from ..servers.interface import MetaServers
+from ..servers.known_access import KnownAccess
 from ..servers.known_rivals import KnownRivals
 from .attributes import InodeAttributes
 from .clone_relay import CloneRelay
@@ -96,6 +97,8 @@ class Environment(NamedTuple):
     """None if the changes belong to the program that runs this client, and end with it."""
     rivals: KnownRivals | None = None
     """None: there are none."""
+    access: KnownAccess | None = None
+    """None: it is unlimited."""
 
 
 class Core:
@@ -203,6 +206,7 @@ class Core:
             self.open_files.renumber,
             users,
             self.journal,
+            environment.access or KnownAccess(),
             watched=() if environment.feed is None else environment.feed.meta.feeds.volumes,
             enabled=mode.write_back and environment.write_back,
             only_whole_files=mode.disconnects,

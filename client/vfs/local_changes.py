@@ -105,7 +105,7 @@ class WriteLeases:
         return write_back.is_full or write_back.is_ahead_of_link(self._metadata.unwritten_bytes)
 
     def before_change(self, request: Change[Any]) -> Awaitable[object] | None:
-        """Acquire the write leases, or the default ACL, that a change should wait for; None if
+        """Acquire the write leases, or the ACLs, that a change should wait for; None if
         there are none."""
         directory = getattr(request, "parent", 0)
         if self._claim_rule.rivals.exist:
@@ -119,10 +119,8 @@ class WriteLeases:
             self._note_change(directory)
         if self._was_taken(directory):
             return self._leases.request_write_lease(directory)
-        creates = isinstance(request, Create | MakeDirectory)
-        # The mode and ACL of a new inode cannot be predicted without the default ACL.
-        if creates and self._exclusive.lacks_default_acl(directory):
-            return self._fetch_default_acl(directory)
+        if lacking := self._lacking_acls(directory, request):
+            return self._fetch_acls(directory, lacking)
         if isinstance(request, Create) and self._is_log_full() and self._meta.is_linked:
             # Waiting for the log is cheaper than bypassing it: a file that the servers create costs
             # five round trips up to its first write.
@@ -175,9 +173,20 @@ class WriteLeases:
             and self._meta.is_linked
         )
 
-    async def _fetch_default_acl(self, directory: int) -> None:
-        with suppress(TideError):  # the absence is cached too
-            await self._metadata.fetch_xattr(directory, acl.DEFAULT)
+    def _lacking_acls(self, directory: int, request: Change[Any]) -> tuple[bytes, ...]:
+        """The access ACL decides whether a limited machine may make the change, and the default ACL
+        gives a new inode its mode and ACL."""
+        rights = self._write_back.rights
+        lacking = (acl.ACCESS,) if rights.is_limited and rights.lacks_acl(directory) else ()
+        creates = isinstance(request, Create | MakeDirectory)
+        if creates and self._exclusive.lacks_default_acl(directory):
+            return (*lacking, acl.DEFAULT)
+        return lacking
+
+    async def _fetch_acls(self, directory: int, names: Sequence[bytes]) -> None:
+        for name in names:
+            with suppress(TideError):  # the absence is cached too
+                await self._metadata.fetch_xattr(directory, name)
 
     def _lacking(self, request: Change[Any]) -> list[int]:
         """The inodes whose write leases would let a namespace change be applied locally: the
@@ -278,7 +287,9 @@ class WriteLeases:
                 self._uncontended_until_ns = self._clock.monotonic_ns() + UNCONTENDED_NS
             return bool(claimed)
 
-        return then(self._meta.start(ClaimFree(inodes, scoped=self._write_back.enabled)), learn)
+        buffers = self._write_back.enabled
+        request = ClaimFree(inodes, scoped=buffers, checks_rights=buffers)
+        return then(self._meta.start(request), learn)
 
 
 T = TypeVar("T")

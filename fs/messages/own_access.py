@@ -18,3 +18,8 @@ class OwnAccess(Message):
     groups: tuple[int, ...] = ()
     until_s: int = 0
     gid: int | None = None
+
+    @property
+    def is_limited(self) -> bool:
+        """Whether the servers check each request of the machine against restrictions."""
+        return bool(self.volume) or self.read_only or self.uid != ANY_USER

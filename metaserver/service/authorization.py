@@ -26,6 +26,7 @@ from ...fs.messages.base import Message, Request, to_wire
 from ...fs.messages.hello import CLIENT
 from ...fs.messages.own_access import ANY_USER, OwnAccess
 from ...fs.messages.own_snapshots import OwnerChange
+from ...fs.messages.quotas import ReserveBudgets
 from ...fs.replicated_limits import ATIME_UPDATES_MAX
 from ...fs.rpc.peer import Mutation, Peer
 from ...fs.snapshot_inodes import TRASH_NAMES, is_in_snapshot, split
@@ -102,11 +103,12 @@ class Authorization:
             return meta.CloseSession(0)
         if isinstance(request, _SESSIONS):
             self._check_session(access, request.session)
-        if access.read_only and _changes(request):
+        is_retry = isinstance(request, meta.Change) and self._is_answered(mutation)
+        if access.read_only and _changes(request) and not is_retry:
             raise TideError(Code.READ_ONLY, f"{access.name} may only read")
         if isinstance(request, meta.Change):
             change = self._admitted_change(access, request)
-            if mutation is not None and self._is_answered(mutation):
+            if is_retry:
                 return change  # a retry gets the original reply, even if the path is now denied
             return self._paths.admitted(access, change, session)
         request = self._paths.admitted(access, request, session)
@@ -162,15 +164,17 @@ class Authorization:
         self._paths.note_reply(access, reply)
         return self._paths.may_lease(access, reply)
 
-    def _is_answered(self, mutation: Mutation) -> bool:
+    def _is_answered(self, mutation: Mutation | None) -> bool:
+        if mutation is None:
+            return False
         last = self._state.slot(mutation.session, mutation.slot)
         return last is not None and mutation.sequence <= last.sequence
 
     def _check_inodes(self, access: Access, request: Request[Any]) -> None:
         Rights(self._state.tables, access).check(request)
-        if isinstance(request, meta.GetLayout) and self._state.is_preallocated(request.inode):
-            # it may belong to another machine
-            raise TideError(Code.STALE_HANDLE, f"inode {request.inode}")
+        is_new = isinstance(request, meta.GetLayout) and self._state.is_preallocated(request.inode)
+        if is_new and not _writes_unsent_file(self._state, access, request):
+            raise TideError(Code.STALE_HANDLE, f"inode {inodes_of(request)[0]}")
 
     def _admitted_change(self, access: Access, request: meta.Change[Any]) -> Request[Any]:
         """Check a change in advance, so that it causes no recalls in other volumes."""
@@ -187,6 +191,8 @@ class Authorization:
             # The client creates such files itself, to stage the data that it will publish.
             uid, gid = users_of(access).own_ids(request.uid, request.gid)
             return replace(request, uid=uid, gid=gid)
+        if isinstance(request, ReserveBudgets):
+            return replace(request, owners=[*filter(rights.may_reserve, request.owners)])
         return request
 
     def visible(self, peer: Peer, found: volumes.Volumes) -> volumes.Volumes:
@@ -207,9 +213,11 @@ class Authorization:
             )
         return volumes.Volumes([volume for volume in found.volumes if volume.root == access.volume])
 
-    def is_limited(self, peer: Peer, inode: int, *, scoped: bool) -> bool:
-        """Whether the leader may refuse a change of the inode that the client considers valid."""
-        return self.limits(peer) is not None or self._state.is_limited(inode, scoped=scoped)
+    def may_buffer(self, peer: Peer, request: leases.Claim | leases.ClaimFree) -> bool:
+        """Whether the client can foresee which changes its limits forbid. One that is limited to a
+        directory also lacks the ancestors, which a buffered deletion must state."""
+        access = self.limits(peer)
+        return access is None or (request.checks_rights and not access.directory)
 
     def is_write_only(self, peer: Peer, inode: int) -> bool:
         """Whether the machine may change the inode but not read it."""
@@ -249,9 +257,20 @@ def _changes(request: Request[Any]) -> bool:
         return request.write
     if isinstance(request, locks.Unlock | locks.Withdraw):
         return False
+    if isinstance(request, modlog.Reintegrate):  # an empty batch only asks for the last outcome
+        return bool(request.changes or request.overwritten or request.closes)
     if isinstance(request, OwnerChange | meta.KeepUpload):
         return True
     return isinstance(request, meta.Change | leases.Claim | leases.ClaimFree | meta.ReportFailure)
+
+
+def _writes_unsent_file(state: State, access: Access, request: Request[Any]) -> bool:
+    """Whether the request asks for chunks of a file that a log of this machine is yet to create.
+    The creation is checked before a Commit can refer to them."""
+    if not (isinstance(request, meta.GetLayout) and request.write):
+        return False
+    log = state.tables.write_back_logs.creator_of(request.inode)
+    return log is not None and log.machine == access.number
 
 
 # --- path authorization --------------------------------------------------------------------------
@@ -287,7 +306,7 @@ class PathAuthorization:
     ) -> None:
         """Raise TideError if the session has no path to an inode of the request. Checks that share
         ``paths`` share one bound on their work."""
-        if isinstance(request, _WITHOUT_PATH):
+        if isinstance(request, _WITHOUT_PATH) or _writes_unsent_file(self._state, access, request):
             return
         paths = paths or PathRights(self._state, access)
         for inode in inodes_of(request):

@@ -185,7 +185,8 @@ class WriteLeaseRequests:
         claimed = await self._coherence.grant_write_lease(
             session, inode, lambda: self._recalls.session_on(caller.peer) == session
         )
-        limited = self._authorization.is_limited(caller.peer, inode, scoped=request.scoped)
+        may_buffer = self._authorization.may_buffer(caller.peer, request)
+        limited = not may_buffer or self._state.is_limited(inode, scoped=request.scoped)
         scope = scope_of(self._state.tables, inode) if request.scoped else None
         grant = claimed and self._recalls.generation
         has_appender = self._coherence.is_locked_by_others(session, inode, [LockKind.APPEND])
@@ -195,9 +196,9 @@ class WriteLeaseRequests:
 
     def acquire_free(self, request: ClaimFree, caller: Caller) -> Answer:
         """Answer a ``ClaimFree``."""
-        # The reply cannot say ``limited``, and a limited machine must not write back changes.
-        is_limited = self._authorization.limits(caller.peer) is not None
-        inodes = [] if is_limited else request.inodes[:LEASE_BATCH_MAX]
+        # The reply cannot say ``limited``.
+        may_buffer = self._authorization.may_buffer(caller.peer, request)
+        inodes = request.inodes[:LEASE_BATCH_MAX] if may_buffer else []
         scoped = request.scoped
         session = self._leasing_session(caller)
         claimed = self._coherence.grant_free_write_leases(session, inodes, scoped=scoped)

@@ -217,9 +217,8 @@ class Queries:
     def is_preallocated(self, inode: int) -> bool:
         """Whether the number is reserved for an inode that a client may have created already, but
         not reported yet."""
-        return self.tables.inodes.get(inode) is None and self.tables.write_back_logs.may_create(
-            inode
-        )
+        logs = self.tables.write_back_logs
+        return self.tables.inodes.get(inode) is None and logs.creator_of(inode) is not None
 
     def dropped_handle(self, inode: int, index: int) -> int:
         """The latest handle that a truncation removed at this index, 0: none. A Commit of the same

@@ -42,6 +42,7 @@ from ...fs.messages import (
     own_snapshots,
     people,
     prefetch,
+    quotas,
     raft,
     referrals,
     replace,
@@ -158,6 +159,9 @@ NEEDS: dict[type[Request[Any]], Callable[[Any], Needs]] = {
             for guard in request.guards or ()
         ),
     ],
+    quotas.ReserveBudgets: lambda request: [
+        Needed(owner.volume, Need.VISIBLE) for owner in request.owners
+    ],
     locks.SetLock: _set_lock,
     locks.Unlock: of_inode(Need.VISIBLE),
     locks.Withdraw: of_inode(Need.VISIBLE),
@@ -257,6 +261,12 @@ class Rights(UserRights):
     def owns(self, inode: Inode) -> bool:
         """Whether the user is the owner or the superuser."""
         return self._users.has_user(inode.uid)
+
+    def may_reserve(self, owner: quotas.Owner) -> bool:
+        """Whether the machine may hold a budget, which shows how much of a quota is left."""
+        if owner.kind == quotas.OwnerKind.USER:
+            return self._users.has_user(owner.id)
+        return owner.kind != quotas.OwnerKind.GROUP or self._users.has_group(owner.id)
 
     # --- inodes ------------------------------------------------------------------------------
 

@@ -147,12 +147,12 @@ class WriteBackLogs:
         at = bisect_left(summaries, log.number, key=_number_of)
         summaries[at : at + self._is_at(at, log.number)] = [_summary_of(log)]
 
-    def may_create(self, inode: int) -> bool:
-        """Whether a log has this inode number and has not used it yet."""
+    def creator_of(self, inode: int) -> WriteBackLogRecord | None:
+        """The log that has this inode number and has not used it yet."""
         summaries = self._summaries
         at = bisect_right(summaries, inode, key=_end_of)
         log = self.get(summaries[at].number) if at < len(summaries) else None
-        return log is not None and log.next_inode <= inode
+        return log if log is not None and log.next_inode <= inode else None
 
     def of_journal(self, journal: int) -> list[WriteBackLogRecord]:
         """The logs of a journal: at most one of each machine."""
