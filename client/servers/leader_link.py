@@ -696,13 +696,16 @@ class LinkKeeper:
             record = SessionRecord(
                 session.id, session.sequences, session.is_over, self._keepalive_ms
             )
-        return LinkRecord(self.cluster, self.history, latest_session, record, self.clock.skew_ns)
+        return LinkRecord(
+            self.cluster, self.history, latest_session, record, self.clock.skew_ns, self.access.now
+        )
 
     def inherit(self, record: LinkRecord) -> None:
         """Adopt the session of a predecessor. ``keep`` resumes it, as after a lost connection."""
         self._cluster = record.cluster
         self.history = record.history
         self.clock.assume(record.skew_ns)
+        self.access.learn(record.access)
         self._ever_linked = bool(record.latest_session)
         if record.session is not None:
             self.session = Session(record.session.id, len(record.session.sequences))
