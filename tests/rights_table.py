@@ -6,22 +6,27 @@ TLS is omitted: the connection supplies the peer's principal directly.
 import re
 from pathlib import Path
 
-from tidefs.fs.messages import access, chunk
+from tidefs.fs.messages import access, chunk, people
 from tidefs.fs.messages.base import METHODS
 from tidefs.fs.messages.hello import CHUNKSERVER, CLIENT
+from tidefs.fs.messages.own_access import ANY_BUT_ROOT
 from tidefs.fs.ports.network import UNAUTHENTICATED, Principal
 from tidefs.fs.ports.network_real import RealNetwork
 from tidefs.metaserver.state import entries
 
 DOCS = Path(__file__).parents[1] / "docs" / "spec" / "access-control.md"
-HEADING = "| request | stranger | other volume | read-only | one user | trusted | chunkserver |"
+ANN = people.AddPerson(people.NewId("ann", 2000), 2000, [])
+"""The user of the personal machine."""
 LIMITED = {
     "other volume": access.Access(2, "elsewhere"),
     "read-only": access.Access(3, "reader", read_only=True),
     "one user": access.Access(4, "laptop", uid=1000, groups=[1000]),
+    "personal": access.Access(7, "notebook", uid=2000, groups=[2000], gid=2000),
+    "shared": access.Access(8, "workstation", uid=ANY_BUT_ROOT),
     "trusted": access.Access(5, "office", servers=[(CHUNKSERVER, 9)]),
 }
 COLUMNS = ("stranger", *LIMITED, "chunkserver")
+HEADING = f"| request | {' | '.join(COLUMNS)} |"
 
 
 def speakers(cluster):

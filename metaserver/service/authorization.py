@@ -114,6 +114,8 @@ class Authorization:
         request = self._paths.admitted(access, request, session)
         if isinstance(request, LISTS):
             return replace(request, inodes=Rights(self._state.tables, access).allowed(request))
+        if isinstance(request, meta.ResumeSession):
+            return self._resumed_part(access, request)
         self._check_inodes(access, request)
         if isinstance(request, meta.Lookup) and request.parent == access.root:
             return replace(request, name=b"." if request.name == b".." else request.name)
@@ -163,6 +165,17 @@ class Authorization:
             return True
         self._paths.note_reply(access, reply)
         return self._paths.may_lease(access, reply)
+
+    def _resumed_part(self, access: Access, request: meta.ResumeSession) -> meta.ResumeSession:
+        """Omit the inodes of other volumes. The machine may have been limited since it used them,
+        and must be able to resume in order to learn that."""
+        is_visible = Rights(self._state.tables, access).is_in_volume
+        return replace(
+            request,
+            open_inodes=[*filter(is_visible, request.open_inodes)],
+            claims=[*filter(is_visible, request.claims)],
+            reserved=[chunk for chunk in request.reserved if is_visible(chunk[0])],
+        )
 
     def _is_answered(self, mutation: Mutation | None) -> bool:
         if mutation is None:

@@ -105,11 +105,6 @@ def _atime_updates(request: meta.NoteReadings) -> Needs:
     return [Needed(update.inode, Need.READ) for update in request.readings]
 
 
-def _resume(request: meta.ResumeSession) -> Needs:
-    inodes = (*request.open_inodes, *request.claims, *(inode for inode, _, _ in request.reserved))
-    return [Needed(inode, Need.VISIBLE) for inode in inodes]
-
-
 NEEDS: dict[type[Request[Any]], Callable[[Any], Needs]] = {
     **BUFFERED_NEEDS,
     meta.Lookup: of_parent(Need.SEARCH),
@@ -135,7 +130,7 @@ NEEDS: dict[type[Request[Any]], Callable[[Any], Needs]] = {
     meta.Compound: _nothing,  # each step is checked, like each change of a Reintegrate
     clones.CloneAsUser: _nothing,
     meta.OpenSession: _nothing,
-    meta.ResumeSession: _resume,
+    meta.ResumeSession: _nothing,  # the leader omits the inodes of other volumes
     meta.KeepAlive: _nothing,
     meta.CloseSession: _nothing,
     meta.GetReply: _nothing,  # only the machine's own sessions
@@ -223,16 +218,15 @@ class Rights(UserRights):
         """Check only the volumes. No change of a file can alter the result: an inode stays in its
         volume."""
         for needed in _needs(request):
-            if not self._is_in_volume(needed.inode):
+            if not self.is_in_volume(needed.inode):
                 raise HiddenError(Code.STALE_HANDLE, f"inode {needed.inode}")
-            if not isinstance(request, meta.ResumeSession):  # it names files of all volumes
-                self._check_copy(needed.inode)
+            self._check_copy(needed.inode)
 
     def allowed(self, request: Request[Any]) -> list[int]:
         """The inodes of a request for which the machine may get an answer."""
         needs = _needs(request)
         needs = [
-            needed for needed in needs if self._is_in_volume(needed.inode) and self._permits(needed)
+            needed for needed in needs if self.is_in_volume(needed.inode) and self._permits(needed)
         ]
         return [needed.inode for needed in needs if self._is_open(needed.inode)]
 
@@ -270,7 +264,8 @@ class Rights(UserRights):
 
     # --- inodes ------------------------------------------------------------------------------
 
-    def _is_in_volume(self, number: int) -> bool:
+    def is_in_volume(self, number: int) -> bool:
+        """Whether a limit to one volume admits an inode."""
         inode = self._find(number)[0] if self._volume else None
         return inode is None or inode.volume == self._volume
 

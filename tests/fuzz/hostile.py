@@ -206,6 +206,8 @@ class Hostile:
         if place.replicas:
             replica = choose(place.replicas)
             subject |= {"server": replica.server, "addresses": replica.addresses}
+        if kind is meta.GetLayout and self._log.first and not choose(range(4)):  # an unsent file
+            subject["inode"] = self._log.first + self._made + 1
         if kind is meta.Commit:
             subject[choose(("patches", "chunks"))] = []
         return subject

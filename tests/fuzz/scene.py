@@ -10,6 +10,8 @@ from tidefs.fs.attributes import Kind
 from tidefs.fs.errors import Code
 from tidefs.fs.messages import meta, modlog, snapshots, volumes
 from tidefs.fs.messages.access import Access
+from tidefs.fs.messages.own_access import ANY_BUT_ROOT
+from tidefs.fs.messages.people import AddPerson, NewId
 from tidefs.fs.snapshot_inodes import NAME, TRASH_NAME, inode_in
 from tidefs.metaserver.state.check.invariants import check
 from tidefs.metaserver.storage.kv_lmdb import LmdbKeyValue
@@ -17,7 +19,7 @@ from tidefs.metaserver.upgrade.opening import after_entry, open_state
 from tidefs.tests.fuzz.hostile import Hostile
 
 USER = 1000
-ACCESSES = ("unlimited", "volume", "user", "read-only")
+ACCESSES = ("unlimited", "volume", "user", "read-only", "personal", "shared")
 DATA = b"precious" * 100
 
 
@@ -40,7 +42,11 @@ class Scene:
             "volume": {"volume": home},
             "user": {"uid": USER, "groups": [USER]},
             "read-only": {"read_only": True},
+            "personal": {"uid": USER, "gid": USER},
+            "shared": {"uid": ANY_BUT_ROOT},
         }
+        if self.access == "personal":
+            await owner.call(AddPerson(NewId("one", USER), USER, []))
         self.client = await self.cluster.client(Access(7, "hostile", **limits[self.access]))
         self.hostile.session = self.client.session
         await owner.call(snapshots.SetTrash(0, 3_600))
@@ -63,9 +69,13 @@ class Scene:
             await owner.call(meta.Unlink(directory, b"deleted"))
         await self.ask(modlog.BeginLog(0))
         await trio.sleep(1)
+        self._rights_before = self._rights()
         for request, reply in await walk(owner, 1):
             self.hostile.learn(request, reply)
         return self
+
+    def _rights(self):
+        return self.cluster.state.tables.people.all(), self.cluster.state.accesses()
 
     async def ask(self, request, payload=b"", **where):
         """Send a request as the hostile client, record the reply for later requests, and return the
@@ -80,6 +90,7 @@ class Scene:
         is_limited = self.access != "unlimited"
         if is_limited:
             assert await reader.read(self.private) == {DATA}
+            assert self._rights() == self._rights_before, "only others change users and limits"
         epochs = {one.number: one.name for one in self.cluster.state.tables.history.snapshots}
         if is_limited or epochs.get(self.snapshot.number) == self.snapshot.name:
             for inode in self.files:

@@ -22,6 +22,18 @@ class User(NamedTuple):
     uid: int
     gid: int
 
+    @property
+    def groups(self) -> tuple[int, ...]:
+        return (self.gid,)
+
+
+class Member(NamedTuple):
+    """A user of the cluster, whose groups change."""
+
+    uid: int
+    gid: int
+    groups: tuple[int, ...]
+
 
 ROOT = User(0, 300)
 USERS = (User(1001, 100), User(1002, 100), User(1003, 200))
@@ -54,7 +66,7 @@ class Permissions(NamedTuple):
             bits = self.mode >> 6
         elif acl is not None and user.uid == acl.uid:
             bits = acl.user_bits & mask
-        elif user.gid == self.gid:
+        elif self.gid in user.groups:
             bits = mask if acl is None else acl.group_bits & mask
         else:
             bits = self.mode

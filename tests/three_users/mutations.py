@@ -4,6 +4,7 @@ Each one takes a function like ``setattr``.
 """
 
 from msgspec.structs import replace
+from tidefs.metaserver.service.authorization import Authorization, PathAuthorization
 from tidefs.metaserver.state import snapshot_reads
 from tidefs.metaserver.state.tables.trash import Trash
 from tidefs.metaserver.state.tables.trash_tree import TrashTree
@@ -47,4 +48,32 @@ MUTATIONS = (
     trash_shows_files_to_everybody,
     trash_omits_replaced_files,
     snapshots_are_listed_for_everybody,
+)
+
+
+def new_groups_recall_nothing(patch):
+    """The connections of the machine stay open, so it retains its leases and its old groups."""
+    changed = Authorization.limits_changed
+    patch(Authorization, "limits_changed", lambda self, machines, _: changed(self, machines, []))
+
+
+def the_leader_remembers_old_groups(patch):
+    changed = Authorization.limits_changed
+
+    def broken(self, machines, peers):
+        before = dict(self._known)
+        changed(self, machines, peers)
+        self._known.update(before)
+
+    patch(Authorization, "limits_changed", broken)
+
+
+def open_files_need_no_new_path(patch):
+    patch(PathAuthorization, "distrust", lambda self, session: None)
+
+
+RECALL_MUTATIONS = (
+    new_groups_recall_nothing,
+    the_leader_remembers_old_groups,
+    open_files_need_no_new_path,
 )

@@ -124,7 +124,7 @@ class Workload:
     async def check(self) -> None:
         """Compare everything with the model, for each user on one of the mounts."""
         with self._explained():
-            probes = [*comparison.probes(self.model, await self._trash())]
+            probes = await self.probes()
             await comparison.check_attributes(self._root, self.model)
             first = self._random.randrange(2)
             for turn, user in enumerate((ROOT, *USERS), first):
@@ -136,6 +136,10 @@ class Workload:
                         self.outcomes.add((probe.area, is_allowed))
             if self._system.is_real:
                 await self._check_trash_list(self._random.choice(VOLUMES))
+
+    async def probes(self) -> list[comparison.Probe]:
+        """Everything that can be listed or read, after both mounts have sent their changes."""
+        return [*comparison.probes(self.model, await self._trash())]
 
     def is_thorough(self) -> bool:
         """Whether each operation has run, and each area has both allowed and denied access."""

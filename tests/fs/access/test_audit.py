@@ -31,7 +31,7 @@ def test_a_line_has_identity_address_and_request_but_no_secrets(audit, caplog):
     audit.requested(PEER, "laptop", Enrol(b"the secret", b"a key"))
     audit.refused(PEER, "laptop", RemoveAccess("a\nb"), "not allowed")
     assert caplog.messages == [
-        "audit: laptop, client at tcp:10.0.0.7:5: asks for Enrol()",
+        "audit: laptop, client at tcp:10.0.0.7:5: asks for Enrol(host='')",
         "audit: laptop, client at tcp:10.0.0.7:5: may not do RemoveAccess(name='a\\nb'):"
         " not allowed",
     ]

@@ -27,6 +27,7 @@ from tidefs.fs.messages import (
     raft,
     recovery,
     referrals,
+    steering,
 )
 from tidefs.fs.messages.base import METHODS
 from tidefs.fs.messages.hello import CHUNKSERVER, CLIENT, METASERVER
@@ -71,6 +72,8 @@ BETWEEN_SERVERS = {
     raft.OfferSnapshot,
     raft.SnapshotPiece,
     recovery.FenceMember,
+    steering.OfferSpare,
+    steering.Dismiss,
 }
 IN_THE_LOG = {one for one in METHODS.values() if one.__module__ == entries.__name__}
 TO_CLIENTS = {locks.LocksGranted, leases.Recall, leases.Downgrade, raft.MembersAre}

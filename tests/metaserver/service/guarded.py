@@ -12,7 +12,7 @@ from tidefs.fs.ports.replace_file import replace_file
 from tidefs.fs.tls.certificates import new_authority
 from tidefs.tests.metaserver.gated_disk import GatedDisk
 from tidefs.tests.metaserver.live import CLUSTER, Client, Metaserver, eventually
-from tidefs.tests.rights_table import LIMITED, Vouching, speakers
+from tidefs.tests.rights_table import ANN, LIMITED, Vouching, speakers
 
 SPEAKERS = speakers(CLUSTER)
 SECRET = b"of a token"
@@ -54,6 +54,8 @@ async def server(tmp_path, nursery):
     settings = volumes.Settings()
     volume = volumes.CreateVolume("elsewhere", 1, b"elsewhere", 0o777, 0, 0, settings)
     elsewhere = (await made.owner.change(volume)).root
+
+    await made.owner.change(ANN)
 
     async def is_secured():
         try:

@@ -17,6 +17,7 @@ from tidefs.fs.messages import (
     locks,
     meta,
     modlog,
+    people,
     prefetch,
     quotas,
     referrals,
@@ -199,6 +200,10 @@ BUILDERS = {
     snapshots.SetTrash: st.builds(snapshots.SetTrash, st.just(0), st.sampled_from([0, 9])),
     access.AddAccess: st.just(access.AddAccess(access.Access(5, "laptop"))),
     access.RemoveAccess: st.just(access.RemoveAccess("laptop")),
+    access.SetLimits: st.just(access.SetLimits(access.Access(5, "laptop", read_only=True))),
+    people.AddPerson: st.just(people.AddPerson(people.NewId("ann"), 0, [])),
+    people.SetGroups: st.just(people.SetGroups("ann", [])),
+    people.RemovePerson: st.just(people.RemovePerson("ann")),
     # There is nothing to correct here. `tests/metaserver/state/test_check.py` covers damage.
     CorrectRecords: st.just(CorrectRecords([])),
     DropWriter: st.builds(DropWriter, st.just(0), st.lists(st.integers(1, 9)), st.booleans()),

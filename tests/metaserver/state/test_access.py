@@ -68,7 +68,7 @@ def test_only_a_secured_cluster_takes_an_access(cluster):
     assert cluster.refused(AddAccess(LAPTOP)) is Code.UNAVAILABLE, "everybody may use it"
     cluster.do(SecureCluster(b"certificate", b"key"))
     cluster.do(AddAccess(LAPTOP))
-    assert cluster.state.access(7) == LAPTOP
+    assert cluster.state.access(7).token == TOKEN
 
 
 def test_an_empty_list_means_that_no_machine_has_access(cluster):

@@ -100,12 +100,14 @@ async def read(user: User, path) -> bytes:
         await settled(user.vfs.release(file.handle))
 
 
-def in_the_lab(scene, monkeypatch, **options) -> None:
+def in_the_lab(scene, monkeypatch, *, is_empty: bool = False, **options) -> None:
+    """``is_empty``: the cluster has no users and no files."""
     monkeypatch.setattr(write_back, "WRITE_BACK_FREE_MIN_BYTES", 0)  # these disks are small
 
     async def staged(stage: Stage) -> None:
         lab = Lab(stage)
-        await lab.prepare()
+        if not is_empty:
+            await lab.prepare()
         await scene(lab)
 
     play(staged, limited_access=True, **options)

@@ -82,7 +82,6 @@ def test_limits_cost_few_requests(has_quota, monkeypatch):
 
     for kind in ("trusted", "personal", "shared"):  # noqa: B007 - the scene reads it
         in_the_lab(scene, monkeypatch)
-    print(found)
     assert found["trusted"][0].total() < DIRECTORIES * FILES, "the changes are buffered"
     for kind in ("personal", "shared"):
         for limited, trusted in zip(found[kind], found["trusted"], strict=True):

@@ -80,8 +80,8 @@ class SimulatedProcess:
     def __init__(self, kernel, user):
         self._kernel = kernel
         self._mount = kernel.user
-        self._user = permissions.User(user.uid, [user.gid])
-        self._caller = Caller(*user, pid=7, umask=0)
+        self._user = permissions.User(user.uid, user.groups)
+        self._caller = Caller(user.uid, user.gid, pid=7, umask=0)
 
     async def _check_readable(self, path):
         for depth in range(len(path) + 1):
