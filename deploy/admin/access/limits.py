@@ -13,6 +13,7 @@ from msgspec.structs import replace
 from ....fs.attributes import Kind
 from ....fs.errors import TideError
 from ....fs.escapes import on_one_line
+from ....fs.ids import ROOT
 from ....fs.messages.access import Access
 from ....fs.messages.meta import GetAttributes
 from ....fs.messages.own_access import ANY_BUT_ROOT, ANY_USER
@@ -78,7 +79,7 @@ async def _directory_at(session: Session, path: str) -> int:
         )
     if (await session.call(GetAttributes(inode))).attributes.kind is not Kind.DIRECTORY:
         raise Failure(Exit.FAILURE, f"{path} is not a directory; symbolic links are not followed")
-    return inode
+    return 0 if inode == ROOT else inode
 
 
 def _for_user(access: Access, name: str, people: People) -> Access:

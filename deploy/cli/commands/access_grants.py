@@ -184,7 +184,12 @@ def set_limits(source: str, name: str, **given: Any) -> None:
         if name not in records:
             known = ", ".join(records) or "none"
             raise Failure(Exit.FAILURE, f"{name}: no such machine; there are: {known}")
-        await session.call(SetLimits(await limited(session, records[name], options)))
+        access = await limited(session, records[name], options)
+        if options.user is None and records[name].is_limited and not access.is_limited:
+            raise Failure(
+                Exit.USAGE, f"{name} would have no limit left: add --user, --shared or --trusted"
+            )
+        await session.call(SetLimits(access))
         return [row for row in await _rows(session) if row[0] == name]
 
     print_lines(table(with_leader(target, work)))

@@ -2,7 +2,8 @@
 
 import grp
 import pwd
-from contextlib import suppress
+from collections.abc import Iterator
+from contextlib import contextmanager, suppress
 
 import click
 
@@ -25,11 +26,20 @@ from ...terminal.console import confirm, shell_word, table
 from ...terminal.exits import Exit, Failure
 from .common import json_option, print_json, print_lines, source_argument, yes_option
 
-_name = click.argument("name", metavar="NAME")
+_EXITS = {Code.INVALID: Exit.USAGE, Code.EXISTS: Exit.FAILURE, Code.NO_ENTRY: Exit.FAILURE}
+"""The errors whose detail says everything. Their general texts speak of files."""
 _GROUPS_HELP = (
     "Group names, separated by commas. A new group gets the id of the local group of its name if"
     " that is free; NAME:ID gives the id."
 )
+
+
+def _sendable(text: str) -> str:
+    """A byte that is not UTF-8 becomes a question mark, which no name may contain."""
+    return text.encode(errors="replace").decode()
+
+
+_name = click.argument("name", metavar="NAME", type=_sendable)
 
 
 @click.group()
@@ -104,7 +114,8 @@ def remove(source: str, name: str, yes: bool) -> None:
 
     if names := ", ".join(with_leader(target, machines)):
         confirm([f"These machines lose access, and cannot send unsent work: {names}."], yes=yes)
-    with_leader(target, lambda session: session.call(RemovePerson(name)))
+    with _explained():
+        with_leader(target, lambda session: session.call(RemovePerson(name)))
     click.echo(f"{name} is removed; the user's files stay")
 
 
@@ -148,16 +159,22 @@ def list_all(source: str, as_json: bool) -> None:
         click.echo("the cluster has no users: `tidefs user add` adds one")
 
 
+@contextmanager
+def _explained() -> Iterator[None]:
+    try:
+        yield
+    except TideError as error:
+        if error.code in _EXITS:
+            raise Failure(_EXITS[error.code], error.detail) from None
+        raise
+
+
 def _change(target: Target, request: AddPerson | SetGroups) -> str:
     async def work(session: Session) -> tuple[Person, People]:
         return await session.call(request), await session.call(ListPeople())
 
-    try:
+    with _explained():
         person, people = with_leader(target, work)
-    except TideError as error:
-        if error.code is Code.INVALID:
-            raise Failure(Exit.USAGE, error.detail) from None
-        raise
     groups = _group_list(person, {group.gid: group.name for group in people.groups})
     return f"{person.name} has the id {person.uid}, and the groups {groups}"
 
@@ -169,7 +186,7 @@ def _group_list(person: Person, names: dict[int, str]) -> str:
 
 def _groups(text: str) -> list[NewId]:
     found = []
-    for word in text.replace(",", " ").split():
+    for word in _sendable(text).replace(",", " ").split():
         name, colon, number = word.partition(":")
         if colon and not (number.isdecimal() and len(number) <= len(str(PERSON_ID_MAX))):
             raise click.BadParameter(f"{word!r}: give NAME or NAME:ID", param_hint="--groups")

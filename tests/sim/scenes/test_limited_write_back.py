@@ -11,7 +11,7 @@ from tidefs.client.wholefile.cache_dir import QUARANTINE
 from tidefs.fs import acl
 from tidefs.fs.acl import AclEntry, Tag
 from tidefs.fs.attributes import Kind
-from tidefs.fs.errors import Code, TideError
+from tidefs.fs.errors import Code
 from tidefs.fs.ids import ROOT
 from tidefs.fs.limits import KIB
 from tidefs.fs.messages.quotas import OwnerKind, SetQuota
@@ -252,7 +252,9 @@ def test_withdrawn_changes_are_saved_and_not_applied(name, moment, stores, monke
         wanted = {path: data for path, data in files.items() if path in allowed}
         assert found == (files if moment == "applied" else wanted)
         saved = await saved_by(stores[0])
-        assert [path for path, data in files.items() if path not in found and data not in saved] == []
+        assert [
+            path for path, data in files.items() if path not in found and data not in saved
+        ] == []
         if len(files) > 2:
             is_allowed = allowed.keys() >= LOST.keys()
             assert existing == LARGE + APPENDED * is_allowed
