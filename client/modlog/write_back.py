@@ -172,13 +172,12 @@ class WriteBack:
         busy = self._bypassing
         if predicted is None or (busy and any(after.inode in busy for after in predicted.after)):
             return None
-        if self.rights.is_limited and not self.rights.allows(request, predicted.before):
-            return None
         record = _record_of(request, payload, now_ns, predicted)
         record.is_append = appends
         is_leased = predicted.before is None or self._add_surroundings(record, predicted.before)
+        is_allowed = not self.rights.is_limited or self.rights.allows(request, predicted.before)
         # The change must not survive without the data that was written before it.
-        if not is_leased or (self.streams and not self._catch_up(0)):
+        if not (is_leased and is_allowed) or (self.streams and not self._catch_up(0)):
             return None
         journal = self._journal
         creates = record.before is None

@@ -111,7 +111,9 @@ class Authorization:
             if is_retry:
                 return change  # a retry gets the original reply, even if the path is now denied
             return self._paths.admitted(access, change, session)
-        request = self._paths.admitted(access, request, session)
+        return self._admitted_query(access, self._paths.admitted(access, request, session))
+
+    def _admitted_query(self, access: Access, request: Request[Any]) -> Request[Any]:
         if isinstance(request, LISTS):
             return replace(request, inodes=Rights(self._state.tables, access).allowed(request))
         if isinstance(request, meta.ResumeSession):
