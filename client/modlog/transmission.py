@@ -107,13 +107,14 @@ class WriteBackUsers(Protocol):
 
 class _Batch(NamedTuple):
     """``staged``: the Commits of buffered data, by position. ``guards``: of a transaction.
-    ``decision``: what is sent instead of the only record."""
+    ``decision``: what is sent instead of the only record. ``users``: see ``Reintegrate``."""
 
     records: Sequence[Record]
     staged: dict[int, Staged]
     guards: list[Guard] | None
     is_of_replay: bool = True
     decision: Send | Write | None = None
+    users: tuple[int, ...] | None = None
 
     def changes(self, *, is_exclusive: bool) -> list[BatchedChange]:
         """The wire form. Of parked data, it has only the mtime."""
@@ -264,7 +265,10 @@ class Transmission:
         if not records:
             return
         if replay is None:
-            await self._send_plain(_Batch(records, {}, None, is_of_replay=False), session)
+            access = self._access.now
+            users = access.ids if access.is_limited else None
+            batch = _Batch(records, {}, None, is_of_replay=False, users=users)
+            await self._send_plain(batch, session)
         elif replay.loss(records[0]):
             self._drop_lost(replay, records)
         elif records[0].request is None and records[0].file.inode in replay.set_aside:
@@ -384,7 +388,8 @@ class Transmission:
         ]
         if batch.decision is not None:  # positions count changes, which are not the records here
             closes = [replace(close, before=close.before * len(changes)) for close in closes]
-        request = replace(self._sender.request(changes, overwritten, closes), guards=batch.guards)
+        request = self._sender.request(changes, overwritten, closes)
+        request = replace(request, guards=batch.guards, users=batch.users)
         if self._sender.journal:
             ends = self._ends(batch) if len(records) < self._log.count else []
             request = replace(request, position=self._log.taken + len(records), ends=ends)

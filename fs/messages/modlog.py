@@ -199,6 +199,10 @@ class Reintegrate(Change[Reintegrated]):
     with ``watches``, which must have come on this connection. The field is not logged.
 
     ``position`` and ``ends``: the ``JournalProgress`` if this batch is applied.
+
+    ``users``: the ``OwnAccess.ids`` with which a limited client has checked the changes. If they
+    have changed, or a change lacks a path, the whole request fails: a later change could otherwise
+    destroy what a refused one should have moved away.
     """
 
     log: int
@@ -210,6 +214,7 @@ class Reintegrate(Change[Reintegrated]):
     needs_leases: bool = False
     position: int = 0
     ends: list[tuple[int, int]] = msgspec.field(default_factory=list)
+    users: tuple[int, ...] | None = None
 
 
 class JournalProgress(Message):

@@ -23,3 +23,8 @@ class OwnAccess(Message):
     def is_limited(self) -> bool:
         """Whether the servers check each request of the machine against restrictions."""
         return bool(self.volume) or self.read_only or self.uid != ANY_USER
+
+    @property
+    def ids(self) -> tuple[int, ...]:
+        """The user, then the groups."""
+        return (self.uid, *self.groups)

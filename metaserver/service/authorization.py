@@ -449,6 +449,8 @@ class PathAuthorization:
             is_own = logged.inode in new or not isinstance(logged.request, modlog.CREATING_CHANGES)
             if is_own and all(map(has_path, inodes_of(logged.request))):
                 return logged
+            if request.users is not None:
+                raise TideError(Code.STALE_HANDLE, "a change of the batch has no path")
             fields = list(to_wire(_REFUSED))
             return modlog.BatchedChange(
                 _REFUSED.METHOD, fields, logged.time_ns, logged.payload_bytes

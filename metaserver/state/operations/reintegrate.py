@@ -114,6 +114,7 @@ def reintegrate(tables: Tables, request: Reintegrate, payload: Buffer) -> Perfor
     if request.batch == log.batch and log.batch:
         return lambda context: last_reply(log)
     _check(log, request, payload)
+    _check_users(tables, log, request)
     if tables.volume_states.any:
         check_batch(tables, request)
     todo = [(batched, batched.request) for batched in request.changes]
@@ -195,6 +196,12 @@ def _check(log: WriteBackLogRecord, request: Reintegrate, payload: Buffer) -> No
     check_closes(len(request.closes))
     if sum(batched.payload_bytes for batched in request.changes) != len(payload):
         raise TideError(Code.MALFORMED, f"the payload of a batch has {len(payload)} bytes")
+
+
+def _check_users(tables: Tables, log: WriteBackLogRecord, request: Reintegrate) -> None:
+    access = None if request.users is None else tables.accesses.get(log.machine)
+    if access is not None and access.own.ids != request.users:
+        raise TideError(Code.ACCESS_DENIED, "the user or the groups of this machine have changed")
 
 
 def _holds(tables: Tables, guard: Guard) -> bool:

@@ -80,6 +80,7 @@ def request(kind, directory, file, session):
         "overwritten": [],
         "guards": [],
         "needs_leases": False,
+        "users": None,
         "chunks": [],
         **dict.fromkeys(("snapshot", "since", "until"), SNAPSHOT),
     }

@@ -14,11 +14,12 @@ from tidefs.fs.attributes import Kind
 from tidefs.fs.errors import Code
 from tidefs.fs.ids import ROOT
 from tidefs.fs.limits import KIB
+from tidefs.fs.messages.meta import SetAttributes
 from tidefs.fs.messages.quotas import OwnerKind, SetQuota
 from tidefs.fs.messages.volumes import CreateVolume, Settings
 from tidefs.tests import tiers
 
-from ..harness.user import CALLER
+from ..harness.user import CALLER, settled
 from .lab import COLLEAGUE, HOME, LAB, PROJECT, ROOT_CALLER, in_the_lab, owned_by, warm_up
 from .outage_scenes import error_of, outage, save, stay_alone, tree_of, write
 from .replay_scenes import stores
@@ -171,7 +172,7 @@ def test_the_file_of_a_colleague_is_written_through(stores, monkeypatch):
         await user.get_xattr(path, acl.ACCESS)
         await lease_all(user, path)
         for _ in range(2):
-            await user.change(path, NewAttributes(atime_now=True, mtime_now=True))
+            await user.change(path, NewAttributes(mtime_now=True))
         await write(user, path, SMALL, os.O_WRONLY | os.O_APPEND)
         await user.sync_directory(PROJECT)
         assert (await office.read_all(path))[1] == LARGE + SMALL
@@ -218,7 +219,9 @@ async def saved_by(store) -> bytes:
     return b"".join([bytes(await file.read(0, file.size())) for file in files])
 
 
-@pytest.mark.parametrize("moment", ["buffered", "in flight", "applied", tiers.full("expired")])
+@pytest.mark.parametrize(
+    "moment", ["buffered", *map(tiers.full, ("in flight", "applied", "expired"))]
+)
 @pytest.mark.parametrize("name", WITHDRAWALS)
 def test_withdrawn_changes_are_saved_and_not_applied(name, moment, stores, monkeypatch):
     kind, withdraw, allowed = WITHDRAWALS[name]
@@ -261,5 +264,40 @@ def test_withdrawn_changes_are_saved_and_not_applied(name, moment, stores, monke
             assert is_allowed or APPENDED in saved
         if found == files and kind != "trusted":
             assert not stores[0].changes
+
+    in_the_lab(scene, monkeypatch)
+
+
+@pytest.mark.parametrize("moment", ["buffered", "in flight", "new leader"])
+def test_a_refused_move_does_not_expose_its_file_to_later_changes(moment, stores, monkeypatch):
+    """mv home/a project/inner/a; then a new version of home/a is saved."""
+    inner, old, new = (*PROJECT, b"inner"), (*HOME, b"a"), (*HOME, b"new")
+
+    async def scene(lab):
+        user = stay_alone(await lab.mount("c0", "personal"))
+        await user.mkdir(inner, 0o755)
+        await owned_by(user, old, CALLER, 0o644, b"old")
+        target = inner if moment == "new leader" else PROJECT
+        for directory in (HOME, target):
+            await warm_up(user, directory)
+        await lease_all(user, HOME, target, old)
+        home, there = [(await user.look(path)).inode for path in (HOME, target)]
+        if moment == "new leader":  # the write lease gives a path only until the failover
+            await lab.call(SetAttributes(lab.project, mode=0o700))
+        await settled(user.vfs.rename(home, b"a", there, b"a", 0))
+        await save(user, new, b"new")
+        await user.rename(new, old, 0)
+        assert user.vfs.core.changes.count == 4
+        with lab.stage.kept_back("c0", "m1"):
+            if moment == "in flight":
+                user.vfs.core.write_back.hurry()
+                await trio.sleep(0.1)
+            if moment == "new leader":
+                lab.stage.restart(lab.stage.leader())
+            else:
+                await lab.set_groups()
+        await user.vfs.core.write_back.flush()
+        assert {*(await tree_of(await lab.mount("office"), HOME)).values()} == {b"old", b"new"}
+        assert stores[0].changes
 
     in_the_lab(scene, monkeypatch)
