@@ -33,7 +33,9 @@ from ..state.machine import State
 from ..state.operations.checks import TIME_END, check_not_in_trash
 from ..state.operations.feeds import check_closes
 
-SIGNED = frozenset({(ListDamage, "number"), (Access, "volume"), (BatchedChange, "base")})
+SIGNED = frozenset(
+    {(ListDamage, "number"), (Access, "volume"), (BatchedChange, "base"), (Reintegrate, "users")}
+)
 """The numbers that may be negative, besides times (``*_ns``) and those with a negative default."""
 NONCE_MAX_BYTES = 64
 SERVERS_MAX = 256

@@ -23,6 +23,7 @@ from ..harness.user import CALLER, settled
 from .lab import COLLEAGUE, HOME, LAB, PROJECT, ROOT_CALLER, in_the_lab, owned_by, warm_up
 from .outage_scenes import error_of, outage, save, stay_alone, tree_of, write
 from .replay_scenes import stores
+from .trips import until
 
 __all__ = ["stores"]
 
@@ -296,6 +297,9 @@ def test_a_refused_move_does_not_expose_its_file_to_later_changes(moment, stores
                 lab.stage.restart(lab.stage.leader())
             else:
                 await lab.set_groups()
+        if moment == "buffered":  # the mount learns its groups before it sends the log
+            await until(lambda: LAB not in user.vfs.core.meta.access.now.groups)
+            assert user.vfs.core.changes.count == 4
         await user.vfs.core.write_back.flush()
         assert {*(await tree_of(await lab.mount("office"), HOME)).values()} == {b"old", b"new"}
         assert stores[0].changes
