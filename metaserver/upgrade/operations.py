@@ -7,12 +7,11 @@ from typing import Any, NoReturn
 
 from msgspec.structs import replace
 
-from ...fs.access.user_rights import Need, Needed
 from ...fs.codec import Buffer
 from ...fs.errors import Code, TideError
 from ...fs.messages.access import AddAccess, RemoveAccess
 from ...fs.messages.base import Done, Message, Request
-from ...fs.messages.locks import SetLock
+from ...fs.messages.locks import LockKind, SetLock
 from ...fs.messages.meta import Commit, NoteReadings, Publish, RemoveDirectory, ShareData, Unlink
 from ...fs.messages.modlog import XATTR_CHANGES, Reintegrate
 from ...fs.snapshot_inodes import is_in_trash
@@ -132,19 +131,12 @@ def _silence_session(
     return _current(tables, replace(request, protects=protects, leased_volumes=volumes))
 
 
-class _RightsOfReaders(Rights):
-    """Write permission does not suffice for a lock."""
-
-    def _permits(self, needed: Needed) -> bool:
-        is_lock = needed.need is Need.READ_OR_WRITE
-        return super()._permits(needed._replace(need=Need.READ) if is_lock else needed)
-
-
 def _set_lock(rules: Rules, tables: Tables, request: SetLock, session: int) -> Perform:
     if not rules.write_only_files and (
         machine := tables.accesses.get(tables.sessions.machine(session))
     ):
-        _RightsOfReaders(tables, machine).check(request)
+        # Every lock needs the permission of a read lock.
+        Rights(tables, machine).check(replace(request, kind=LockKind.RANGE, exclusive=False))
     return lock.decide_lock(tables, *lock.checked_lock(tables, request, session), wait=request.wait)
 
 

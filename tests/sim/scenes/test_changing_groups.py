@@ -31,7 +31,7 @@ from tidefs.tests.three_users.mutations import RECALL_MUTATIONS
 from tidefs.tests.three_users.workload import Workload
 
 from .lab import in_the_lab
-from .test_three_users import HOSTS, HOUR_S, Kernel, SimulatedProcess, SimulatedSystem, raw
+from .three_users_system import HOSTS, HOUR_S, Kernel, SimulatedProcess, SimulatedSystem, raw
 
 ROUNDS, STEPS, CHANGES = 2, 50, 3
 SEARCHED_SEEDS = 12

@@ -22,8 +22,8 @@ from tidefs.tests import tiers
 from ..harness.user import CALLER, settled
 from .lab import COLLEAGUE, HOME, LAB, PROJECT, ROOT_CALLER, in_the_lab, owned_by, warm_up
 from .outage_scenes import error_of, outage, save, stay_alone, tree_of, write
+from .polling import until
 from .replay_scenes import stores
-from .trips import until
 
 __all__ = ["stores"]
 
