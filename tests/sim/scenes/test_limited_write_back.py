@@ -281,6 +281,7 @@ def test_a_refused_move_does_not_expose_its_file_to_later_changes(moment, stores
         target = inner if moment == "new leader" else PROJECT
         for directory in (HOME, target):
             await warm_up(user, directory)
+        await trio.sleep(2)  # until no sending is scheduled
         await lease_all(user, HOME, target, old)
         home, there = [(await user.look(path)).inode for path in (HOME, target)]
         if moment == "new leader":  # the write lease gives a path only until the failover
@@ -289,7 +290,7 @@ def test_a_refused_move_does_not_expose_its_file_to_later_changes(moment, stores
         await save(user, new, b"new")
         await user.rename(new, old, 0)
         assert user.vfs.core.changes.count == 4
-        with lab.stage.kept_back("c0", "m1"):
+        with nullcontext() if moment == "buffered" else lab.stage.kept_back("c0", "m1"):
             if moment == "in flight":
                 user.vfs.core.write_back.hurry()
                 await trio.sleep(0.1)
