@@ -14,7 +14,7 @@ from tidefs.fs.attributes import Kind
 from tidefs.fs.errors import Code
 from tidefs.fs.ids import ROOT
 from tidefs.fs.limits import KIB
-from tidefs.fs.messages.meta import SetAttributes
+from tidefs.fs.messages.meta import RemoveXattr, SetAttributes
 from tidefs.fs.messages.quotas import OwnerKind, SetQuota
 from tidefs.fs.messages.volumes import CreateVolume, Settings
 from tidefs.tests import tiers
@@ -304,5 +304,30 @@ def test_a_refused_move_does_not_expose_its_file_to_later_changes(moment, stores
         await user.vfs.core.write_back.flush()
         assert {*(await tree_of(await lab.mount("office"), HOME)).values()} == {b"old", b"new"}
         assert stores[0].changes
+
+    in_the_lab(scene, monkeypatch)
+
+
+@pytest.mark.full
+@pytest.mark.parametrize("name", ["group", "read-only", "nothing"])
+@pytest.mark.parametrize("mode", ["afs", "coda"])
+def test_whole_files_are_buffered_and_saved_too(mode, name, stores, monkeypatch):
+    _, withdraw, allowed = WITHDRAWALS[name]
+
+    async def scene(lab):
+        for xattr in acl.NAMES:  # mode coda buffers no creation below an ACL
+            await lab.call(RemoveXattr(lab.project, xattr))
+        user = stay_alone(await lab.mount("c0", "personal", mode))
+        for directory in (HOME, PROJECT):
+            await warm_up(user, directory)
+        for path, data in (LOST | KEPT).items():
+            await save(user, path, data)
+        assert user.vfs.core.changes.count >= 2 * len(LOST | KEPT)
+        await withdraw(lab)
+        await user.vfs.core.write_back.flush()
+        tree = await tree_of(await lab.mount("office"))
+        assert {path: data for path, data in tree.items() if data is not None} == allowed
+        saved = await saved_by(stores[0])
+        assert {path for path, data in (LOST | KEPT).items() if data not in saved} == {*allowed}
 
     in_the_lab(scene, monkeypatch)
