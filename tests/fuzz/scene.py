@@ -6,7 +6,7 @@ from contextlib import closing
 import trio
 from tidefs.client.fuse.protocol import replies
 from tidefs.client.vfs.interface import Known
-from tidefs.fs.attributes import Kind
+from tidefs.fs.attributes import Kind, referral_epoch
 from tidefs.fs.errors import Code
 from tidefs.fs.messages import meta, modlog, snapshots, volumes
 from tidefs.fs.messages.access import Access
@@ -117,7 +117,8 @@ async def walk(client, root):
             replies.entry(1, Known(one.attributes, 0, 0))
             assert one.name not in (b"", b".", b"..")
             assert not {*one.name} & {*b"/\0"}
-            if one.attributes.kind is Kind.DIRECTORY and one.attributes.inode not in seen:
+            is_here = one.attributes.kind is Kind.DIRECTORY and not referral_epoch(one.attributes)
+            if is_here and one.attributes.inode not in seen:
                 todo.append(one.attributes.inode)
     return found
 
