@@ -144,7 +144,7 @@ class Leases:
                 )
                 write_back.lease_granted()
 
-        request = Claim(inode, scoped=write_back.enabled, checks_rights=write_back.enabled)
+        request = Claim(inode, scoped=write_back.enabled)
         if write_back.precedes(request):
             # A request that waits for the log has its reply processed late, by which time the
             # recall of a contended lease has voided the grant.

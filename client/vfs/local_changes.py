@@ -287,9 +287,7 @@ class WriteLeases:
                 self._uncontended_until_ns = self._clock.monotonic_ns() + UNCONTENDED_NS
             return bool(claimed)
 
-        buffers = self._write_back.enabled
-        request = ClaimFree(inodes, scoped=buffers, checks_rights=buffers)
-        return then(self._meta.start(request), learn)
+        return then(self._meta.start(ClaimFree(inodes, scoped=self._write_back.enabled)), learn)
 
 
 T = TypeVar("T")

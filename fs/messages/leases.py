@@ -82,13 +82,11 @@ class Claim(Request[Claimed]):
     """Request a write lease. If the reply lacks ``leased``, retry later.
 
     ``scoped``: the client honours a ``Scope``. For other clients, every inode outside the root
-    volume or under a quota is ``limited``. ``checks_rights``: the client buffers only changes that
-    its ``OwnAccess`` allows. For other clients with limited access, every inode is ``limited``.
+    volume or under a quota is ``limited``.
     """
 
     inode: int
     scoped: bool = False
-    checks_rights: bool = False
 
 
 class Nodes(Message):
@@ -121,13 +119,12 @@ class ClaimFree(Request[Nodes]):
     """Request write leases on those of the inodes that no other session uses.
 
     The request takes effect immediately and recalls nothing. At most LEASE_BATCH_MAX. A reply with
-    ``leased`` has the attributes of the leased inodes. Inodes that a Claim with the same options
+    ``leased`` has the attributes of the leased inodes. Inodes that a Claim with the same ``scoped``
     would mark as ``limited`` are omitted.
     """
 
     inodes: list[int]
     scoped: bool = False
-    checks_rights: bool = False
 
 
 @method(0x0172)

@@ -228,11 +228,11 @@ class Authorization:
             )
         return volumes.Volumes([volume for volume in found.volumes if volume.root == access.volume])
 
-    def may_buffer(self, peer: Peer, request: leases.Claim | leases.ClaimFree) -> bool:
-        """Whether the client can foresee which changes its limits forbid. One that is limited to a
-        directory also lacks the ancestors, which a buffered deletion must state."""
+    def may_buffer(self, peer: Peer) -> bool:
+        """A machine that is limited to a directory lacks the ancestors, which a buffered deletion
+        must state."""
         access = self.limits(peer)
-        return access is None or (request.checks_rights and not access.directory)
+        return access is None or not access.directory
 
     def is_write_only(self, peer: Peer, inode: int) -> bool:
         """Whether the machine may change the inode but not read it."""

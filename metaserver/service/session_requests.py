@@ -185,7 +185,7 @@ class WriteLeaseRequests:
         claimed = await self._coherence.grant_write_lease(
             session, inode, lambda: self._recalls.session_on(caller.peer) == session
         )
-        may_buffer = self._authorization.may_buffer(caller.peer, request)
+        may_buffer = self._authorization.may_buffer(caller.peer)
         limited = not may_buffer or self._state.is_limited(inode, scoped=request.scoped)
         scope = scope_of(self._state.tables, inode) if request.scoped else None
         grant = claimed and self._recalls.generation
@@ -197,7 +197,7 @@ class WriteLeaseRequests:
     def acquire_free(self, request: ClaimFree, caller: Caller) -> Answer:
         """Answer a ``ClaimFree``."""
         # The reply cannot say ``limited``.
-        may_buffer = self._authorization.may_buffer(caller.peer, request)
+        may_buffer = self._authorization.may_buffer(caller.peer)
         inodes = request.inodes[:LEASE_BATCH_MAX] if may_buffer else []
         scoped = request.scoped
         session = self._leasing_session(caller)

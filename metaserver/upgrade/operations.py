@@ -14,11 +14,13 @@ from ...fs.messages.base import Done, Message, Request
 from ...fs.messages.locks import LockKind, SetLock
 from ...fs.messages.meta import Commit, NoteReadings, Publish, RemoveDirectory, ShareData, Unlink
 from ...fs.messages.modlog import XATTR_CHANGES, Reintegrate
+from ...fs.messages.quotas import ReserveBudgets
 from ...fs.snapshot_inodes import is_in_trash
 from ..state import keys
 from ..state.effects import Context
 from ..state.entries import CorrectRecords, NoteBackup, SilenceSession
 from ..state.operations import access, lock
+from ..state.operations.quotas import reserve_budgets
 from ..state.records import Totals
 from ..state.rights import Rights
 from ..state.tables.catalog import OPERATIONS, Perform, Row, Tables
@@ -46,6 +48,8 @@ def operations_under(rules: Rules, totals: Totals) -> dict[int, Row]:
     rows = [Row(request, old) for is_in_force, request, old in replaced if not is_in_force]
     if not rules.presence_locks:
         rows.append(Row(SetLock, of_session=partial(_set_lock, rules)))
+    if not rules.people:
+        rows.append(Row(ReserveBudgets, of_session=_reserve_budgets))
     for refusal in refusals_at(totals):
         rows += [Row(request, partial(_refuse, refusal)) for request in refusal.requests]
     return OPERATIONS | {row.request.METHOD: row for row in rows}
@@ -138,6 +142,14 @@ def _set_lock(rules: Rules, tables: Tables, request: SetLock, session: int) -> P
         # Every lock needs the permission of a read lock.
         Rights(tables, machine).check(replace(request, kind=LockKind.RANGE, exclusive=False))
     return lock.decide_lock(tables, *lock.checked_lock(tables, request, session), wait=request.wait)
+
+
+def _reserve_budgets(tables: Tables, request: ReserveBudgets, session: int) -> Perform:
+    if tables.sessions.machine(session):
+        raise TideError(
+            Code.WRONG_ROLE, "a machine with limited access may not send ReserveBudgets"
+        )
+    return reserve_budgets(tables, request, session)
 
 
 def _add_access(rules: Rules, tables: Tables, request: AddAccess, payload: Buffer) -> Perform:

@@ -97,7 +97,8 @@ class Rules:
     revocations: bool = _since(7)
     """The numbers of revoked accesses are not recorded."""
     people: bool = _since(7)
-    """Tokens do not expire, and an access has only the fields up to its servers."""
+    """Tokens do not expire, an access has only the fields up to its servers, and a limited machine
+    gets no budgets."""
     presence_locks: bool = _since(7)
     """No lock confines the range locks of a file to one session."""
 

@@ -35,6 +35,16 @@ FIELDS_IN_0_3 = {
     "StartSession": 4,
 }
 """The number of fields in release 0.3, of the logged messages that have more now."""
+FIELDS_IN_0_7 = {
+    "Access": 9,
+    "BeginLog": 2,
+    "FormatCluster": 5,
+    "Reintegrate": 7,
+    "SetLock": 8,
+    "UseToken": 1,
+}
+UNRELEASED = {"AddPerson", "RemovePerson", "SetGroups", "SetLimits"}
+"""Every release would skip them."""
 
 REPLAY_BY_RELEASE = """
 import sys
@@ -102,30 +112,33 @@ class Log:
 
     def append_hostile(self):
         changes = [kind for kind in kinds() if kind.METHOD in OPERATIONS]
+        if self.state.totals.version < CLUSTER_VERSION:
+            changes = [kind for kind in changes if kind.__name__ not in UNRELEASED]
         changes += [modlog.Reintegrate] * 10
         for kind in self.scene.numbers.choices(changes, k=ENTRIES):
             self.append(*self.scene.hostile.request(kind))
 
 
 def logged_fields(request, version):
-    """Below version 4, a log has only the fields of release 0.3."""
-    if version >= 4:
+    """A log of an earlier version has only the fields of release 0.7, or below version 4 of 0.3."""
+    if version == CLUSTER_VERSION:
         return unpack(pack(to_wire(request)))
+    counts = FIELDS_IN_0_7 if version >= 4 else FIELDS_IN_0_7 | FIELDS_IN_0_3
     kind = type(request)
-    known = kind(*astuple(request)[: FIELDS_IN_0_3.get(kind.__name__)])
-    return unpack(pack(fields_in_0_3(kind, to_wire(known))))
+    known = kind(*astuple(request)[: counts.get(kind.__name__)])
+    return unpack(pack(old_fields(kind, to_wire(known), counts)))
 
 
-def fields_in_0_3(kind, fields):
-    return [*map(in_0_3, fields[: FIELDS_IN_0_3.get(kind.__name__)])]
+def old_fields(kind, fields, counts):
+    return [old_value(value, counts) for value in fields[: counts.get(kind.__name__)]]
 
 
-def in_0_3(value):
+def old_value(value, counts):
     if isinstance(value, Embedded) and value.method in METHODS:
-        value = replace(value, fields=fields_in_0_3(METHODS[value.method], value.fields))
+        value = replace(value, fields=old_fields(METHODS[value.method], value.fields, counts))
     if isinstance(value, Message):
-        return fields_in_0_3(type(value), astuple(value))
-    return [*map(in_0_3, value)] if isinstance(value, list | tuple) else value
+        return old_fields(type(value), astuple(value), counts)
+    return [old_value(one, counts) for one in value] if isinstance(value, list | tuple) else value
 
 
 def at_version(entry, version):

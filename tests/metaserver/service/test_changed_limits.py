@@ -125,14 +125,13 @@ def test_a_new_group_applies_in_the_same_session():
 
 
 @pytest.mark.parametrize("is_within_directory", [False, True])
-def test_only_a_client_that_checks_its_rights_may_buffer(is_within_directory):
+def test_a_machine_may_buffer_unless_it_is_limited_to_a_directory(is_within_directory):
     async def scene(cluster, owner):
         top = await owner.directory(ROOT, b"top")
         limit = Access.only_directory(top) if is_within_directory else 0
         client = await cluster.client(replace(PERSONAL, volume=limit))
-        assert not (await client.call(ClaimFree([top], True))).attributes
-        assert (await client.call(Claim(top, True))).limited
-        assert (await client.call(Claim(top, True, True))).limited == is_within_directory
+        assert bool((await client.call(ClaimFree([top], True))).attributes) != is_within_directory
+        assert (await client.call(Claim(top, True))).limited == is_within_directory
 
     play(scene)
 
