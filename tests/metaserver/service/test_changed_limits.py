@@ -130,8 +130,8 @@ def test_a_machine_may_buffer_unless_it_is_limited_to_a_directory(is_within_dire
         top = await owner.directory(ROOT, b"top")
         limit = Access.only_directory(top) if is_within_directory else 0
         client = await cluster.client(replace(PERSONAL, volume=limit))
-        assert bool((await client.call(ClaimFree([top], True))).attributes) != is_within_directory
         assert (await client.call(Claim(top, True))).limited == is_within_directory
+        assert bool((await client.call(ClaimFree([top], True))).attributes) != is_within_directory
 
     play(scene)
 

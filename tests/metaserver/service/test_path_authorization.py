@@ -278,11 +278,11 @@ async def test_the_trash_is_outside_even_of_the_root_of_a_volume(tree):
 
 
 @pytest.mark.parametrize("scoped", [False, True])
-async def test_limited_machine_gets_no_uncontended_write_leases(tree, scoped):
-    """Write leases would allow write-back, but the machine gets no chunks for an inode of its
-    log."""
+async def test_uncontended_write_leases_need_a_path(tree, scoped):
     user = await tree.machine(kind=LeaseHolder)
-    assert (await user.call(ClaimFree([tree.file], scoped))).attributes == []
+    await tree.chmod(tree.top, 0o700)
+    leased = await user.call(ClaimFree([tree.file, tree.outside], scoped))
+    assert [one.inode for one in leased.attributes] == [tree.outside]
 
 
 async def test_a_transaction_needs_a_path_to_all_its_inodes(tree):
