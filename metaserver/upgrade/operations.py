@@ -11,18 +11,19 @@ from ...fs.codec import Buffer
 from ...fs.errors import Code, TideError
 from ...fs.messages.access import AddAccess, RemoveAccess
 from ...fs.messages.base import Done, Message, Request
-from ...fs.messages.locks import SetLock
+from ...fs.messages.locks import LockKind, SetLock
 from ...fs.messages.meta import Commit, NoteReadings, Publish, RemoveDirectory, ShareData, Unlink
 from ...fs.messages.modlog import XATTR_CHANGES, Reintegrate
-from ...fs.messages.quotas import OwnerKind, SetQuota
+from ...fs.messages.quotas import OwnerKind, ReserveBudgets, SetQuota
 from ...fs.snapshot_inodes import is_in_trash
 from ..state import keys
 from ..state.effects import Context
 from ..state.entries import CorrectRecords, NoteBackup, SilenceSession
 from ..state.operations import access, lock
+from ..state.operations.quotas import reserve_budgets
 from ..state.quota_reads import require_volume
 from ..state.records import Totals
-from ..state.rights import Need, Needed, Rights
+from ..state.rights import Rights
 from ..state.tables.catalog import OPERATIONS, Perform, Row, Tables
 from .refusals import Refusal, refusals_at
 from .rules import Rules
@@ -49,6 +50,8 @@ def operations_under(rules: Rules, totals: Totals) -> dict[int, Row]:
     rows = [Row(request, old) for is_in_force, request, old in replaced if not is_in_force]
     if not rules.presence_locks:
         rows.append(Row(SetLock, of_session=partial(_set_lock, rules)))
+    if not rules.people:
+        rows.append(Row(ReserveBudgets, of_session=_reserve_budgets))
     for refusal in refusals_at(totals):
         rows += [Row(request, partial(_refuse, refusal)) for request in refusal.requests]
     return OPERATIONS | {row.request.METHOD: row for row in rows}
@@ -143,20 +146,21 @@ def _silence_session(
     return _current(tables, replace(request, protects=protects, leased_volumes=volumes))
 
 
-class _RightsOfReaders(Rights):
-    """Write permission does not suffice for a lock."""
-
-    def _permits(self, needed: Needed) -> bool:
-        is_lock = needed.need is Need.READ_OR_WRITE
-        return super()._permits(needed._replace(need=Need.READ) if is_lock else needed)
-
-
 def _set_lock(rules: Rules, tables: Tables, request: SetLock, session: int) -> Perform:
     if not rules.write_only_files and (
         machine := tables.accesses.get(tables.sessions.machine(session))
     ):
-        _RightsOfReaders(tables, machine).check(request)
+        # Every lock needs the permission of a read lock.
+        Rights(tables, machine).check(replace(request, kind=LockKind.RANGE, exclusive=False))
     return lock.decide_lock(tables, *lock.checked_lock(tables, request, session), wait=request.wait)
+
+
+def _reserve_budgets(tables: Tables, request: ReserveBudgets, session: int) -> Perform:
+    if tables.sessions.machine(session):
+        raise TideError(
+            Code.WRONG_ROLE, "a machine with limited access may not send ReserveBudgets"
+        )
+    return reserve_budgets(tables, request, session)
 
 
 def _add_access(rules: Rules, tables: Tables, request: AddAccess, payload: Buffer) -> Perform:
