@@ -17,7 +17,7 @@ from ..client import Client
 from ..modes import Mode
 from ..salvage.changes import quoted
 from ..salvage.record import first_names
-from .clients import CLOSE_TO_OPEN, Clients
+from .clients import Clients, open_clients
 from .clusters import Clusters, ConnectedCluster, MemberOpener
 from .errors import os_error
 from .fence import Fence
@@ -190,6 +190,7 @@ async def open_tree(
             tasks: trio.Nursery = await nursery.start(_hold_shielded_tasks)
         try:
             clients = await _clients(partial(open_client, tasks))
+            view = view._replace(root=clients.own.meta.access.now.volume or view.root)
             home = ConnectedCluster(clients, read_only=view.read_only, is_home=True)
             tree = ConnectedTree(Clusters(home, open_member, tasks), view, tasks, randomness)
             try:
@@ -206,7 +207,7 @@ async def open_tree(
 
 async def _clients(open_client: Callable[[Mode], Awaitable[Client]]) -> Clients:
     try:
-        return Clients(await open_client(CLOSE_TO_OPEN), open_client, Fence())
+        return await open_clients(open_client, Fence())
     except TideError as error:
         raise os_error(error) from error
 

@@ -9,6 +9,7 @@ from ...fs.attributes import Kind
 from ...fs.errors import TideError
 from ...fs.limits import INLINE_MAX_BYTES
 from ...fs.messages.meta import Create
+from ..vfs.interface import Caller
 from ..vfs.names import DOTS
 from .clusters import ConnectedCluster
 from .errors import os_errors
@@ -46,7 +47,7 @@ class _Run:
 
     def __init__(self, tree: ConnectedTree) -> None:
         self._tree = tree
-        self._caller = current_caller()
+        self._callers: dict[ConnectedCluster, Caller] = {}
         self._cluster: ConnectedCluster | None = None
         self._files: list[tuple[_Upload, SmallFile]] = []
         self._data_bytes = 0
@@ -64,8 +65,10 @@ class _Run:
             return
         directory = place.existing()
         wanted = FILE_PERMISSIONS if upload.permissions is None else upload.permissions
-        uid, gid, umask = self._caller.uid, self._caller.gid, self._caller.umask
-        mode = creation_mode(directory, wanted)
+        caller = self._callers.get(place.cluster) or current_caller(place.cluster.ids)
+        self._callers[place.cluster] = caller
+        uid, gid, umask = caller.uid, caller.gid, caller.umask
+        mode = creation_mode(place.cluster.user, directory, wanted)
         creation = Create(directory.inode, name, Kind.FILE, mode, uid, gid, 0, True, False, umask)
         self._cluster = place.cluster
         self._files.append((upload, SmallFile(creation, upload.data)))

@@ -34,6 +34,7 @@ from ..options import AccessTimes
 from ..salvage.changes import Salvage
 from ..servers.chunks.client import ChunkClient
 from ..servers.interface import MetaServers
+from ..servers.known_access import KnownAccess
 from ..servers.known_rivals import KnownRivals
 from .attributes import InodeAttributes
 from .clone_relay import CloneRelay
@@ -49,9 +50,11 @@ from .metadata import FileCache, Metadata
 from .mount_xattrs import MountXattrs, OfflineReports, TreeSizeXattrs
 from .names import Names
 from .open_files import HandleTables, OpenFiles
+from .past_directories import PastDirectories
 from .prefetch.contents import ContentPrefetch
 from .prefetch.listings import Prefetch, TreeWalks
 from .privileges import Privileges
+from .questions import Questions
 from .recalls import Recalls
 from .revalidation import TimedRevalidation
 from .session_locks import SessionLocks
@@ -96,6 +99,8 @@ class Environment(NamedTuple):
     """None if the changes belong to the program that runs this client, and end with it."""
     rivals: KnownRivals | None = None
     """None: there are none."""
+    access: KnownAccess | None = None
+    """None: it is unlimited."""
 
 
 class Core:
@@ -203,6 +208,7 @@ class Core:
             self.open_files.renumber,
             users,
             self.journal,
+            environment.access or KnownAccess(),
             watched=() if environment.feed is None else environment.feed.meta.feeds.volumes,
             enabled=mode.write_back and environment.write_back,
             only_whole_files=mode.disconnects,
@@ -337,6 +343,7 @@ class Core:
             publishes_on_close=mode.session_semantics,
         )
         mount_xattrs.values.update(sizes.values)
+        self.past = PastDirectories(meta, self.metadata)
         self.xattrs = ExtendedAttributes(
             meta,
             self.metadata,
@@ -348,6 +355,7 @@ class Core:
             SnapshotXattrs(meta, environment.emulation),
             environment.feed,
             environment.clones,
+            Questions(meta, environment.emulation, self.past, sizes.send_changes),
         )
         self.privileges = Privileges(self.metadata, self.xattrs, self.kernel, mode)
 
@@ -385,6 +393,7 @@ class Core:
             self.prefetch,
             self._exclusive,
             self.locks.holdings,
+            self.past,
         )
         self.revalidation = None
         if mode.attributes.basis is ValidityBasis.UNTIL:

@@ -29,11 +29,13 @@ from ....fs.imports import on_demand
 from ....fs.limits import API_REQUEST_MAX_BYTES
 from ....fs.messages import meta
 from ....fs.messages.base import Message, Request
+from ....fs.messages.self_service import PastViews
 from ....fs.messages.trash import NO_USER, Actor, Restore
 from ....fs.permissions import READ, SEARCH, SUPERUSER, WRITE, User
 from ....fs.snapshot_inodes import is_hidden, is_in_snapshot, is_in_trash
 from ..leader.batching import RequestSender
 from ..leader.paths import attributes_of, entries_of, shown
+from ..owners import OwnerNames, owner_names
 from ..snapshots import requests
 from ..tasks import run_all
 from .file_operations import FreeSpace, Status
@@ -65,7 +67,7 @@ class ServerPaths:
         self.leader = leader
         self.permissions: Permissions | None = None
         if as_user and not is_superuser():
-            self.permissions = Permissions(self._getxattr, read_only=False)
+            self.permissions = Permissions(self._getxattr)
         self._known: dict[Path, Attributes] = {}
         """Directories, inodes in snapshots, and the files that this restore is creating."""
         self._tops: set[Path] = set()
@@ -226,6 +228,13 @@ class ServerFiles:
     def prepare(self, directory: Path) -> Path:
         return TOP
 
+    @_blocking
+    async def owner_names(self, path: Path) -> OwnerNames:
+        return await owner_names(self._paths.leader)
+
+    def past_views(self, root: Path) -> PastViews:
+        return PastViews([])
+
     def sync(self, directory: Path) -> None:
         """Each change is durable before its reply."""
 
@@ -263,7 +272,7 @@ class ServerFiles:
         found = await self._paths.known(path)
         call = self._paths.leader_of(path).call
         names = (await call(meta.ListXattrs(found.inode))).names if found.has_xattrs else []
-        return names if self._checks is None else rules.visible_xattrs(names)
+        return names if self._checks is None else rules.visible_xattrs(self.user(), names)
 
     @_blocking
     async def getxattr(self, path: Path, name: bytes) -> bytes:
@@ -345,7 +354,7 @@ class ServerFiles:
     async def _chown(self, path: Path, uid: int, gid: int) -> None:
         found = await self._paths.known(path)
         if self._checks is not None:
-            rules.check_chown(found, uid, gid)
+            rules.check_chown(self.user(), found, uid, gid)
         owner = None if uid in (rules.UNCHANGED, found.uid) else uid
         group = None if gid in (rules.UNCHANGED, found.gid) else gid
         if (owner, group) != (None, None):
@@ -357,8 +366,8 @@ class ServerFiles:
     ) -> None:
         found = await self._paths.known(path)
         if self._checks is not None:
-            rules.check_owner(found)
-            if mode is not None and not rules.is_in_group(found.gid):
+            rules.check_owner(self.user(), found)
+            if mode is not None and not rules.is_in_group(self.user(), found.gid):
                 mode &= ~stat.S_ISGID
         atime, mtime = (None, None) if times is None else (times.st_atime_ns, times.st_mtime_ns)
         request = meta.SetAttributes(found.inode, mode, atime_ns=atime, mtime_ns=mtime)

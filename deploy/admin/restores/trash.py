@@ -5,6 +5,7 @@ import os
 import stat
 from collections.abc import Callable, Iterator
 from contextlib import suppress
+from dataclasses import replace
 from functools import cache
 from itertools import count
 from pathlib import Path
@@ -13,7 +14,9 @@ from typing import NamedTuple
 from ....fs import local_paths, long_paths
 from ....fs.codec import decode
 from ....fs.errors import TideError
-from ....fs.messages.trash import INDEX_XATTR, IndexEntry, TrashIndex, controls
+from ....fs.messages.quotas import OwnerKind
+from ....fs.messages.self_service import PastView
+from ....fs.messages.trash import INDEX_XATTR, NO_USER, IndexEntry, TrashIndex, controls
 from ....fs.permissions import SEARCH, SUPERUSER, WRITE
 from ....fs.process.quantities import format_size
 from ....fs.snapshot_inodes import TRASH_ALIAS, TRASH_NAME
@@ -49,12 +52,14 @@ class FoundDeletions(NamedTuple):
 
     ``items``: the entries at and below the path, each directory before its entries, older hours
     first. ``denied``: directories that the user may not list. ``unindexed``: matches in hourly
-    directories that cluster version 2 wrote, which have no index.
+    directories that cluster version 2 wrote, which have no index. ``is_withheld``: the mount shows
+    a subdirectory, and omits deletions from a time when a directory above it was more private.
     """
 
     items: list[Item]
     denied: list[Path]
     unindexed: list[Path]
+    is_withheld: bool = False
 
     @property
     def names(self) -> int:
@@ -81,18 +86,21 @@ def search(
     """Find all trash entries at and below a resolved path. Raises Failure if the path is not in a
     mount. ``trees``: omit the entries of deleted directories below the path."""
     found = FoundDeletions([], [], [])
-    top = _top_above(files, path)
-    if top is None:
-        return found
-    parts = path.relative_to(top.parent).parts
-    hours = [
-        Item(top / os.fsdecode(entry.name), top.parent, entry, None) for entry in _index(files, top)
-    ]
-    for name in sorted({*files.listdir(top)} - {hour.path.name for hour in hours}):
-        if exists(files, older := top.joinpath(name, *parts)):
-            found.unindexed.append(older)
-    level = hours
-    for name in parts:
+    existing = next(ancestor for ancestor in (path, *path.parents) if is_directory(files, ancestor))
+    root = files.prepare(existing)
+    if (top := _top_above(files, existing, root)) is None:
+        above = files.past_views(root)
+        found = found._replace(is_withheld=bool(above.withheld_hours))
+        level = [_hour_above(root, view) for view in above.views if not view.snapshot]
+    else:
+        root = top.parent
+        level = [
+            Item(top / os.fsdecode(entry.name), root, entry, None) for entry in _index(files, top)
+        ]
+        for name in sorted({*files.listdir(top)} - {hour.path.name for hour in level}):
+            if exists(files, older := top / name / path.relative_to(root)):
+                found.unindexed.append(older)
+    for name in path.relative_to(root).parts:
         level = [
             child
             for item in level
@@ -135,7 +143,7 @@ def purgeable(found: FoundDeletions) -> FoundDeletions:
 def losses_of_purge(found: FoundDeletions) -> list[str]:
     """What ``purge`` would destroy."""
     names = found.names
-    size = format_size(sum(entry.size_bytes for entry in listing(MOUNT, found).entries))
+    size = format_size(sum(entry.size_bytes for entry in _unnamed(MOUNT, found, None, 0).entries))
     loss = f"This purges {console.count(names, 'deleted name')} ({size}) from the trash."
     return [loss] if names else []
 
@@ -167,7 +175,8 @@ def purge_below(path: Path, progress: Callable[[int], None] = lambda count: None
         return True
     try:
         found = search(path, progress)
-        return not (purge(found, progress)[1] or found.denied or found.unindexed)
+        kept = purge(found, progress)[1]
+        return not (kept or found.denied or found.unindexed or found.is_withheld)
     except (OSError, Failure, TideError):
         return False
 
@@ -177,6 +186,19 @@ def listing(
 ) -> TrashListing:
     """Describe the items of a search that the user owns or has deleted: without the ``skip``
     newest, and then only the ``newest``."""
+    listed = _unnamed(files, found, newest, skip)
+    if all(entry.deleter is None for entry in listed.entries):
+        return listed
+    names = files.owner_names(_hour_of(found.items[0]).original)
+
+    def named(entry: TrashEntry) -> TrashEntry:
+        name = "" if entry.deleter is None else names.name(OwnerKind.USER, entry.deleter)
+        return replace(entry, deleter_name=name)
+
+    return replace(listed, entries=tuple(map(named, listed.entries)))
+
+
+def _unnamed(files: Files, found: FoundDeletions, newest: int | None, skip: int) -> TrashListing:
     entries = []
     uid = files.user().uid
     deleted = [item for item in found.items if item.entry.is_deleted and item.is_of(uid)]
@@ -189,6 +211,7 @@ def listing(
         except (FileNotFoundError, PermissionError):
             continue  # it was purged, or its directory is not searchable
         is_dir = stat.S_ISDIR(status.st_mode)
+        deleter = None if item.entry.deleter == NO_USER else item.entry.deleter
         entries.append(
             TrashEntry(
                 path=str(item.original),
@@ -198,6 +221,7 @@ def listing(
                 replaced=item.entry.is_replaced,
                 size_bytes=0 if is_dir else status.st_size,
                 regular_file=stat.S_ISREG(status.st_mode),
+                deleter=deleter,
             )
         )
     denied = tuple(map(str, found.denied))
@@ -205,10 +229,27 @@ def listing(
     return TrashListing(tuple(entries), denied, unindexed, older)
 
 
-def _top_above(files: Files, path: Path) -> Path | None:
-    """Return the trash root of the volume that contains a path; None if the trash is empty."""
-    existing = next(ancestor for ancestor in (path, *path.parents) if is_directory(files, ancestor))
-    root = files.prepare(existing)
+def _hour_of(item: Item) -> Item:
+    while item.parent is not None:
+        item = item.parent
+    return item
+
+
+def shown_deleter(entry: TrashEntry) -> str:
+    """The name of the user who deleted an entry, or else the id; empty if that is unknown."""
+    return "" if entry.deleter is None else entry.deleter_name or str(entry.deleter)
+
+
+def _hour_above(root: Path, view: PastView) -> Item:
+    """The directory at the mount point, in one hour of a trash that is above the mount."""
+    name = view.name
+    entry = IndexEntry(name, name, 0, True, False, False, 0, owner=view.uid, mode=view.mode)
+    return Item(root / os.fsdecode(name), root, entry, None)
+
+
+def _top_above(files: Files, existing: Path, root: Path) -> Path | None:
+    """Return the trash root of the volume that contains a directory; None if the trash is empty, or
+    above ``root``."""
     for directory in (existing, *existing.parents):
         for name in (TRASH_NAME, TRASH_ALIAS):
             if is_trash(top := directory / os.fsdecode(name), files):

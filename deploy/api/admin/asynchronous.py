@@ -207,7 +207,8 @@ class AsyncAdmin:
 
     @_operation
     async def list_quotas(self, volume: str) -> list[Quota]:
-        """List the users, then the groups, that have files or a quota in a volume."""
+        """List the users, then the groups, that have files or a quota in a volume; then its
+        default quota, if it has one."""
         check.text("volume", volume)
         return await quotas.reports(await self._route.reader(), volume)
 
@@ -218,12 +219,14 @@ class AsyncAdmin:
         *,
         user: int | str | None = None,
         group: int | str | None = None,
+        default: bool = False,
         bytes_max: int | None = None,
         inodes_max: int | None = None,
     ) -> Quota:
-        """Limit one user or one group, given by its id or by its name on this machine."""
+        """Limit one user or one group, given by its id, or by its name in the cluster or else on
+        this machine. ``default``: limit each user other than root who has no such limit."""
         check.text("volume", volume)
-        owner = check.owner(user, group)
+        owner = check.owner(user, group, default)
         check.optional_number("bytes_max", bytes_max)
         check.optional_number("inodes_max", inodes_max)
         if bytes_max is None and inodes_max is None:
@@ -359,10 +362,11 @@ class AsyncAdmin:
         )
         to_volume = volume if to_volume is None else check.text("to_volume", to_volume)
         limits = limits_in(self._route.target.connection_settings.identity)
-        user = cloning.acting_user(limits, as_user=check.flag("as_user", as_user))
+        as_user = check.flag("as_user", as_user)
         if order.target == "/":
             raise order.exists()
         async with self._route.files() as tree:
+            user = cloning.acting_user(limits, tree.clusters.home.ids, as_user=as_user)
             leader = tree.vfs.core.meta
             top = functools.partial(top_of, self._route.target, leader)
             below = functools.partial(directory_below, leader, as_user=as_user)

@@ -53,6 +53,7 @@ from ...admin.mounts.routes import MountRoutes
 from ...admin.mounts.volume import (
     VolumeRoot,
     choose_volume,
+    current_limits,
     role_notice,
     root_in_member,
     volume_with_root,
@@ -255,7 +256,9 @@ def mount(
                 " mount with it",
             )
         join(token, source)
-    limits = Keyring(keyring_directory()).limits(source.addresses)
+    is_chosen = takeover or root is not None
+    stored = Keyring(keyring_directory()).limits
+    limits = (stored if is_chosen or token else current_limits)(source.addresses)
     source = _checked(source, must_exist=bool(options.snapshot) or takeover)
     given = [f"-o{word}" for word in words]
     given += [] if snapshot is None else [f"--snapshot={snapshot}"]
@@ -264,7 +267,6 @@ def mount(
     if takeover:
         point = find(mount_point)[0]
         check_successor(options.cache_directory, point)
-        options = options._replace(read_only=options.read_only or limits.read_only)
         options = _with_access_log(options, access_log, point)
         if foreground:
             take_over(source, point, options, words, ready_descriptor)
@@ -281,7 +283,7 @@ def mount(
     known = None if root is None else VolumeRoot(root, options.mode, linked)
     with reporting, _volume_at(source, point, options, limits, known) as (source, route, chosen):
         name, is_limited = route.name, route.is_read_only
-        options = options._replace(mode=chosen.mode, read_only=options.read_only or is_limited)
+        options = options._replace(mode=chosen.mode)
         if foreground:
             request = request_for(source, [*route.addresses], point, name, options, route.identity)
             request = request._replace(root=chosen.root, location=chosen.location)
