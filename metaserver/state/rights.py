@@ -126,8 +126,8 @@ NEEDS: dict[type[Request[Any]], Callable[[Any], Needs]] = {
     meta.ReportFailure: _nothing,  # the request presents a capability
     meta.GetStatus: _nothing,
     people.ListPeople: _nothing,
-    quotas.GetOwnQuotas: _of_inode(Need.VISIBLE),
-    self_service.ListPastViews: _of_inode(Need.VISIBLE),  # and each view is checked
+    quotas.GetOwnQuotas: of_inode(Need.VISIBLE),
+    self_service.ListPastViews: of_inode(Need.VISIBLE),  # and each view is checked
     chunkservers.CheckChunkservers: _nothing,
     authority.Renew: _nothing,
     meta.Compound: _nothing,  # each step is checked, like each change of a Reintegrate
