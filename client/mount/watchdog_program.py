@@ -32,8 +32,18 @@ def _watch(client: int, point: str, connection: int) -> None:
     if not _is_dead(client):
         signal.sigwait([signal.SIGUSR1])
     is_armed = select.select([sys.stdin], [], [], 0)[0] and os.read(sys.stdin.fileno(), 1)
-    if is_armed and point in _points(connection):  # else another mount may have its number
+    # A new mount can have the number and the point of a connection that has ended. It ends with the
+    # last thread of the client, which closes /dev/fuse.
+    if is_armed and point in _points(connection) and _has_other_threads(client):
         abort(point, connection)
+
+
+def _has_other_threads(client: int) -> bool:
+    """A dead main thread stays listed until the process is reaped (proc_pid_task(5))."""
+    try:
+        return len(os.listdir(f"/proc/{client}/task")) > 1
+    except OSError:
+        return False
 
 
 def _is_dead(client: int) -> bool:

@@ -16,7 +16,7 @@ from tidefs.client.client import open_client
 from tidefs.client.file_io import writer as writeback
 from tidefs.client.fuse import mountinfo
 from tidefs.client.fuse.protocol import negotiation
-from tidefs.client.mount import status_file, unmount
+from tidefs.client.mount import status_file, unmount, watchdog_program
 from tidefs.client.mount.point import free_point
 from tidefs.client.mount.process import run_mount
 from tidefs.client.mount.request import MountRequest
@@ -267,6 +267,21 @@ async def test_a_mount_point_of_a_killed_client_is_replaced(meta: SmallMeta, poi
         assert await in_thread(os.stat, point)
         await in_thread(lambda: unmount.detach(str(point), lazy=False))
     assert os.listdir(point) == []
+
+
+async def test_the_late_watchdog_of_a_killed_client_spares_the_next_mount(
+    meta: SmallMeta, point: Path
+) -> None:
+    """The kernel reuses the number of a connection, so the new mount is given to the watchdog."""
+    killed = await trio.lowlevel.open_process(["true"])
+    await killed.wait()
+    async with mounted(meta, point):
+        mount = mountinfo.mount_at(str(point))
+        assert mount is not None
+        words = watchdog_program.__file__, str(killed.pid), str(point), str(mount.connection)
+        await trio.run_process([sys.executable, "-P", *words], stdin=b"\1")
+        assert await in_thread(os.statvfs, point)
+        await in_thread(lambda: unmount.detach(str(point), lazy=False))
 
 
 def test_a_blocked_program_is_released_when_a_busy_client_dies(
