@@ -83,7 +83,7 @@ class MetaserverConfig(Config, frozen=True, kw_only=True):
     ``tidefs cluster add``. It has no effect on an existing cluster."""
     join: list[str] = msgspec.field(default_factory=list)
     """Addresses of the group's metaservers. A metaserver that is not a member yet offers itself
-    there as a spare. Empty: it waits for ``tidefs cluster add`` or ``replace``."""
+    there as a spare. Without any, it waits for ``tidefs cluster add`` or ``replace``."""
     promote_after: Duration = Duration(10_000)
     """How long a spare must have kept up with the log before the leader gives it a vote."""
     replace_after: Duration = Duration(3_600_000)

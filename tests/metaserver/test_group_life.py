@@ -283,10 +283,10 @@ async def test_status_reports_each_member(group):
     await down.stop()
 
     async def told():
-        problems = (await leader.ask(meta.GetStatus())).problems
+        status = await leader.ask(meta.GetStatus())
         return any(
-            f"{down.server:016x} on here is down" in problem for problem in problems
-        ) and any("2 of 3 metaservers are up" in problem for problem in problems)
+            f"{down.server:016x} on here is down" in problem for problem in status.problems
+        ) and any("2 of 3 metaservers are up" in alert.cause for alert in status.alerts)
 
     await eventually(told)
 

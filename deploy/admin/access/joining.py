@@ -113,12 +113,13 @@ def _enrol(
         if error.code is Code.INVALID:
             raise Failure(Exit.USAGE, error.detail) from None
         failure = failure_of(error)
-        if failure.exit_code == Exit.UNREACHABLE:
-            failure.message += (
-                ": check the address and the firewalls. If that machine is down, `tidefs invite` on"
-                " another machine, or `tidefs access add`, prints a line with all addresses"
-            )
-        raise failure from None
+        if failure.exit_code != Exit.UNREACHABLE:
+            raise failure from None
+        raise Failure(
+            Exit.UNREACHABLE,
+            f"{failure.message}: check the address and the firewalls. If that machine is down,"
+            " `tidefs invite` on another machine, or `tidefs access add`, prints all addresses",
+        ) from None
 
 
 def _own_address(address: str) -> str:

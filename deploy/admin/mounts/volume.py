@@ -4,7 +4,7 @@ import os
 from collections.abc import Awaitable, Callable, Sequence
 from contextlib import suppress
 from pathlib import Path
-from typing import NamedTuple, TypeVar
+from typing import TYPE_CHECKING, NamedTuple, TypeVar
 
 from ....client.modes import Mode, mode_named
 from ....client.mount.remembered import remembered
@@ -20,6 +20,7 @@ from ....fs.access.keyring import (
 )
 from ....fs.errors import Code, TideError
 from ....fs.ids import ROOT
+from ....fs.imports import on_demand
 from ....fs.messages.meta import CloseSession, GetAttributes, OpenSession
 from ....fs.messages.own_access import OwnAccess
 from ....fs.messages.referrals import GetReferral, Location
@@ -32,7 +33,11 @@ from ..leader.group_view import GroupObserver
 from ..leader.leader_client import LeaderClient
 from ..leader.rpc_client import ConnectionSettings, RpcClient, run_with_client
 from ..leader.target import remembered_with
-from .subdirectory import find_directory
+
+if TYPE_CHECKING:
+    from . import subdirectory
+else:
+    subdirectory = on_demand(".subdirectory", __package__)
 
 T = TypeVar("T")
 
@@ -119,7 +124,9 @@ async def _below(
     leader: LeaderClient, top: VolumeRoot, options: MountOptions, volumes: list[Volume]
 ) -> VolumeRoot:
     """Descend to ``options.path``. The mode is that of the directory's volume."""
-    root, entered = await find_directory(leader, top.root, options.path, volumes)
+    if not options.path:
+        return top
+    root, entered = await subdirectory.find_directory(leader, top.root, options.path, volumes)
     if entered is None:
         return top._replace(root=root)
     mode = _mode_of(entered) if entered.mode and not options.is_mode_asked else top.mode

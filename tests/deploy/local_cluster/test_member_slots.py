@@ -270,7 +270,9 @@ def test_confirmation_clears_the_list_of_replaced_members(cluster):
 def test_a_file_of_the_first_format_is_read(tmp_path):
     cluster, _ = open_or_create(tmp_path, EMBEDDED)
     path = tmp_path / "cluster.toml"
-    path.write_text(path.read_text().replace("version = 2", "version = 1"))
+    text = path.read_text().replace("raises_replicas = true\n", "")
+    path.write_text(text.replace("version = 5", "version = 1"))
+    assert read(tmp_path).version == 1
     assert read(tmp_path).of(METASERVER) == cluster.file.of(METASERVER)
     member_slots.add_members(open_cluster(tmp_path), 2)
     assert read(tmp_path).version == 2

@@ -1,7 +1,7 @@
 """Replica moves by a running leader, with fake chunkservers."""
 
 import pytest
-from tidefs.fs.errors import Code, TideError
+from tidefs.fs.errors import Code
 from tidefs.fs.limits import GIB, MIB
 from tidefs.fs.messages import chunk
 from tidefs.fs.messages.chunkservers import (
@@ -124,15 +124,13 @@ async def test_a_drain_without_space_is_refused(server):
         one.free_bytes = MIB
     holder = next(one for one in servers if one.number in numbers(place))
 
-    async def is_refused():
-        try:
-            await client.call(DrainChunkservers([holder.number]))
-        except TideError as error:
-            return "60 MiB must be moved, and the others have 0 B free" in error.detail
-        await client.call(DrainChunkservers([holder.number], undo=True))
-        return False
+    async def are_full():
+        known = (await client.call(ListChunkservers())).servers
+        return all(one.free_bytes == MIB for one in known)
 
-    await eventually(is_refused)
+    await eventually(are_full)
+    error = await refused(Code.IN_USE, client.call(DrainChunkservers([holder.number])))
+    assert "60 MiB must be moved, and the others have 0 B free" in error.detail
 
 
 async def test_a_drain_needs_space_on_the_servers_that_lack_the_chunks(server):

@@ -12,7 +12,7 @@ from tidefs.fs.messages.health import NOTICE, WARNING
 from tidefs.fs.messages.locations import ServerAddress
 from tidefs.fs.messages.replica_count import SetReplicaCount
 from tidefs.fs.process.config import Duration, Size
-from tidefs.tests.metaserver.group_live import LiveGroup, Member, SetClock
+from tidefs.tests.metaserver.group_live import LiveGroup, SetClock
 from tidefs.tests.metaserver.live import FakeChunkserver, Metaserver, eventually, until
 from tidefs.tests.metaserver.placing import chunkservers, refused, written_file
 from tidefs.tests.tidy.packages import ROOT
@@ -22,6 +22,7 @@ from .alerts import alerts, clears, fires
 SOURCES = [
     *(ROOT / "metaserver/service/health").glob("*.py"),
     ROOT / "metaserver/service/group_status.py",
+    ROOT / "metaserver/service/pending_work.py",
     ROOT / "fs/messages/health.py",
     ROOT / "deploy/admin/reports/cluster_report.py",
     ROOT / "deploy/admin/reports/local_outages.py",
@@ -173,7 +174,7 @@ async def test_a_cloned_metaserver_is_reported(tmp_path, nursery):
     leader = await group.leader()
     follower = group.others(leader)[0]
     await group.agree()
-    clone = Member(tmp_path, follower.server, group.founders, nursery)
+    clone = group._member(follower.server)
     clone.config = replace(clone.config, listen=[f"unix:{tmp_path}/clone.sock"])
     await (await clone.format()).start()
 
