@@ -2,12 +2,13 @@
 
 from collections.abc import Iterator, Sequence
 from dataclasses import replace
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 import click
 
 from ....client.coda.disconnected.phases import State
 from ....fs.escapes import on_one_line
+from ....fs.imports import on_demand
 from ....fs.messages.health import ERROR, NOTICE
 from ....fs.process.quantities import format_duration, format_size
 from ...admin.leader.sources import HELP
@@ -17,12 +18,16 @@ from ...admin.offline.connection_format import describe_backlog, describe_connec
 from ...admin.reports import metrics
 from ...admin.reports.cluster_report import observe_status
 from ...admin.reports.headline import headline, survival_details
-from ...admin.reports.relayed_status import relayed_status
 from ...admin.results import Mount, Repair, Scrub, Server, Status
 from ...terminal.console import count, shell_word, table
 from ...terminal.exits import Exit, failure_of
 from .common import as_json_fields, json_option, print_json, print_lines, source_argument
 from .stuck_home import skip_stuck_directories
+
+if TYPE_CHECKING:
+    from ...admin.reports import relayed_status
+else:
+    relayed_status = on_demand("...admin.reports.relayed_status", __package__)
 
 
 @click.command(
@@ -48,7 +53,7 @@ def status(context: click.Context, source: str, as_json: bool, as_metrics: bool)
     if as_metrics:
         context.exit(_print_metrics(Target(source)))
     if (foreign := foreign_mount_at(source)) is not None:
-        report = relayed_status(foreign)
+        report = relayed_status.relayed_status(foreign)
         exit_code = _exit_code(report) if report.reachable else Exit.UNREACHABLE
         point, access = foreign.point, ""
     else:
