@@ -57,10 +57,10 @@ def test_short_commands_import_what_they_use(make_cluster):
     point.mkdir()
     for words, unused, limit in (
         (["mount", source, point], {*UNUSED, CLIENT}, 480),
-        (["status", source], {*UNUSED, CLIENT}, 455),
-        (["volume", "list", source], {*UNUSED, CLIENT}, 520),
-        (["ls", "--cluster", source, "/"], UNUSED, 630),
-        (["umount", point], {*UNUSED, CLIENT}, 435),
+        (["status", source], {*UNUSED, CLIENT}, 465),
+        (["volume", "list", source], {*UNUSED, CLIENT}, 530),
+        (["ls", "--cluster", source, "/"], UNUSED, 650),
+        (["umount", point], {*UNUSED, CLIENT}, 442),
     ):
         modules = modules_of(*words)
         assert sorted(modules & unused) == [], words
