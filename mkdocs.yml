@@ -29,6 +29,7 @@ nav:
       - guide/stress.md
       - guide/crash-test.md
       - guide/cluster.md
+      - guide/team.md
       - guide/operate.md
       - guide/snapshots.md
       - guide/offline.md
