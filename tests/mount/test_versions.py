@@ -228,3 +228,23 @@ def test_the_mount_of_a_subdirectory_reaches_the_trash_and_snapshots_above(clust
         assert decode(PastViews, relayed.reply).views == []
     finally:
         cluster.umount(part)
+
+
+def test_a_restore_keeps_a_colleagues_file_hers_and_a_private_one_private(thesis):
+    for name, mode in (("shared", 0o666), ("closed", 0o644), ("opened", 0o644)):
+        write(thesis / name, "first", mode=mode)
+    os.chown(thesis / "opened", BERT, BERT)
+    (thesis / "opened").chmod(0o600)
+    snap(thesis, "before")
+    for name, mode in (("shared", 0o666), ("closed", 0o600), ("opened", 0o666)):
+        write(thesis / name, "second!", mode=mode)
+    assert "overwrites" in "".join(run(BERT, "versions", thesis / "shared", "--restore", 1)[1:])
+    said(BERT, "versions", thesis / "shared", "--restore", 1, "--yes")
+    said(ANNA, "versions", thesis / "closed", "--restore", 1, "--yes")
+    assert run(BERT, "versions", thesis / "opened", "--restore", 1, "--yes")[0] == Exit.FAILURE
+    found = [thesis / name for name in ("shared", "closed", "opened")]
+    assert [(path.read_text(), path.stat().st_uid, mode_of(path)) for path in found] == [
+        ("first", ANNA, 0o666),
+        ("first", ANNA, 0o600),
+        ("second!", ANNA, 0o666),
+    ]

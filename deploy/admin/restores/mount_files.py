@@ -161,6 +161,16 @@ class MountFiles:
                 if durable:
                     os.fsync(new.fileno())
 
+    def overwrite(self, path: Path, source: Path) -> None:
+        """Give a regular file the contents of another, durably."""
+        with (
+            shortened(source, path) as (read, written),
+            open(read, "rb") as old,
+            open(os.open(written, os.O_WRONLY | os.O_TRUNC | os.O_NOFOLLOW), "wb") as new,
+        ):
+            _copy_data(old, new)
+            os.fsync(new.fileno())
+
     def link(self, path: Path, source: Path) -> None:
         with shortened(source, path) as (old, new):
             os.link(old, new, follow_symlinks=False)

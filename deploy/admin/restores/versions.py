@@ -128,16 +128,37 @@ def _state_of(status: Status) -> tuple[int, int] | None:
     return split(inode)[1], status.st_ctime_ns
 
 
-def losses_of_restore(path: Path) -> list[str]:
+def losses_of_restore(version: FileVersion, path: Path) -> list[str]:
     """What ``restore`` would destroy."""
     now = _status_now(path)
     if now is None:
         return []
     when = local_time(now.st_mtime_ns)
-    return [
-        f"This replaces the present {on_one_line(str(path))} ({format_size(now.st_size)}, modified"
-        f" {when}). It moves to the trash, if its volume has one."
-    ]
+    present = f"the present {on_one_line(str(path))} ({format_size(now.st_size)}, modified {when})"
+    if _is_overwritten(version, now):
+        return [
+            f"This overwrites {present}, so that it retains its owner, group and links. Its"
+            " contents do not move to the trash: to keep them, give another path with --to."
+        ]
+    return [f"This replaces {present}. It moves to the trash, if its volume has one."]
+
+
+def _is_overwritten(version: FileVersion, now: Status) -> bool:
+    """Whether this user cannot create a new file that is equivalent to the present one."""
+    user = MOUNT.user()
+    is_own = user.uid == SUPERUSER or (now.st_uid == user.uid and now.st_gid in user.groups)
+    are_files = stat.S_ISREG(now.st_mode) and stat.S_ISREG(version.status.st_mode)
+    return are_files and (now.st_nlink > 1 or not is_own)
+
+
+def _overwrite(source: Path, mode: int, target: Path, now: Status) -> None:
+    if now.st_mode & ~mode & (stat.S_IRGRP | stat.S_IROTH):
+        raise Failure(
+            Exit.FAILURE,
+            f"more users may read {target} than could read that version: give another path with"
+            " --to",
+        )
+    MOUNT.overwrite(target, source)
 
 
 def _guards_of(file: Path) -> list[Guarded]:
@@ -164,7 +185,12 @@ def restore(version: FileVersion, target: Path, *, replace: bool) -> bool:
     mode = confined_mode(top, *above, uid)
     if uid not in (SUPERUSER, top.uid):  # the copy is this user's, and must not run as this user
         mode &= ~(stat.S_ISUID | stat.S_ISGID)
-    if replace:
+    if replace and (now := _status_now(target)) is not None:
+        if _is_overwritten(version, now):
+            _overwrite(source, mode, target, now)
+            return False
+        if stat.S_ISREG(now.st_mode):  # a file that was made private since stays so
+            mode &= now.st_mode | ~(stat.S_IRWXG | stat.S_IRWXO)
         MOUNT.sync(target.parent)  # a file that the mount has not sent would miss the trash
     granted = Granted(mode, top.acl)
     copy_file(

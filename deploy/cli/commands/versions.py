@@ -101,12 +101,14 @@ def _restore(
             Exit.MISSING_PREREQUISITE,
             f"you may not write to {target}: change its mode, or give another path with --to",
         )
-    losses = losses_of_restore(target)
+    losses = losses_of_restore(version, target)
     confirm(losses, yes=yes)
     is_confined = restore(version, target, replace=bool(losses))
     click.echo(f"restored version {number} at {target}")
     if is_confined:
-        click.echo("it has fewer permissions than it had, so that it stays as private as it was")
+        click.echo(
+            "it has fewer permissions than it had, so that it stays as private as it was or is"
+        )
 
 
 def _row(number: int, version: FileVersion) -> dict[str, object]:
