@@ -4,15 +4,13 @@ Users and groups are each mapped by a permutation, so no two ids are confused, a
 read and written back is unchanged.
 
 The kernel checks permissions, but does not know the cluster's groups of a personal machine's user.
-So a mount *shows* two things in addition, which make the kernel decide as the servers do:
-
-- An owning group that the user is in, and that has no local group, is the local primary group.
-- The access ACL of another user's inode has an entry for the local user, with what such groups
-  may do. Only the owner can change an ACL, and the owner sees no such entry.
+So the access ACL of another user's inode *shows* an additional entry for the local user, with what
+such groups may do. It is not stored when a program copies that ACL.
 """
 
 from functools import cached_property, reduce
 from operator import or_
+from stat import S_IRWXG, S_IRWXO
 
 import msgspec
 from msgspec.structs import replace
@@ -104,37 +102,58 @@ class IdMap(msgspec.Struct, frozen=True, dict=True):
 
     # --- what a mount shows
 
-    def shown_gid(self, gid: int) -> int:
-        """The group that the kernel gets for an inode of this group."""
-        own = self.own
-        return self.local_gid(own.gid if own is not None and gid in own.unpaired else gid)
-
     def shown(self, attributes: Attributes) -> Attributes:
         """The attributes that the kernel gets."""
-        uid, gid = self.local_uid(attributes.uid), self.shown_gid(attributes.gid)
+        uid, gid = self.local_uid(attributes.uid), self.local_gid(attributes.gid)
+        mode = attributes.mode
+        # Without group permissions the kernel reads no ACL (``acl_permission_check`` in
+        # fs/namei.c), and would give a member those of others.
+        if mode & S_IRWXO and not mode & S_IRWXG and self._is_only_member(attributes):
+            return replace(attributes, uid=uid, gid=gid, mode=mode & ~S_IRWXO)
         if uid == attributes.uid and gid == attributes.gid:
             return attributes
         return replace(attributes, uid=uid, gid=gid)
 
     def shown_acl(self, value: bytes, inode: Attributes) -> bytes:
-        """The access ACL that the kernel gets. ``inode`` has the cluster's ids."""
-        entries = acl.decode(value)
-        if self.own is not None and self.own.uid != inode.uid:
-            entries += _entry_for(self.own, entries, inode.gid)
-        return _renumbered(entries, self._local_users, self._local_groups)
+        """The access ACL that the kernel gets, for a stored one; empty: there is none. ``inode``
+        has the cluster's ids."""
+        entries = acl.decode(value) if value else ()
+        own = self.own
+        if own is not None and own.uid != inode.uid:
+            whole = entries or _with_mask(inode.mode)
+            granted = _unseen_permissions(own, whole, inode.gid)
+            if granted is not None and not any(_names(entry, own) for entry in whole):
+                entries = (*whole, AclEntry(Tag.USER, granted, own.uid))
+        return _renumbered(entries, self._local_users, self._local_groups) if entries else b""
+
+    def stored_acl(self, value: bytes, inode: Attributes) -> bytes:
+        """The inverse of ``shown_acl``, also for the ACL of another inode. The additional entry
+        would outlast the user's membership of the group, in a file that others edit later."""
+        entries = acl.decode(self.cluster_acl(value))
+        own = self.own
+        if own is None or (granted := _unseen_permissions(own, entries, inode.gid)) is None:
+            return acl.encode(entries)
+        rest = tuple(one for one in entries if not _names(one, own) or one.permissions & ~granted)
+        if rest != entries and rest == _with_mask(acl.mode_bits(rest)):
+            rest = tuple(entry for entry in rest if entry.tag is not Tag.MASK)
+        return acl.encode(rest)
+
+    def is_unseen_member(self, inode: Attributes) -> bool:
+        """Whether the user is in the group of an inode, although the kernel does not know that."""
+        return self.own is not None and inode.gid in self.own.unpaired
+
+    def _is_only_member(self, inode: Attributes) -> bool:
+        return self.is_unseen_member(inode) and inode.uid != self.acting_uid(inode.uid)
 
     def new_owner(
         self, uid: int | None, gid: int | None, inode: Attributes
     ) -> tuple[int | None, int | None]:
-        """The cluster's ids for a chown(2) on a mount; None: no change. The group that is shown
-        changes nothing, so `cp -a` into a set-group-id directory retains the directory's group.
-        Raises NOT_PERMITTED for ids that the user of a personal machine cannot give."""
+        """The cluster's ids for a chown(2) on a mount; None: no change. Raises NOT_PERMITTED for
+        ids that the user of a personal machine cannot give."""
         own = self.own
         uid = None if uid is None else self.cluster_uid(uid)
-        if own is None:
-            return uid, None if gid is None else self.cluster_gid(gid)
-        gid = None if gid is None or gid == self.shown_gid(inode.gid) else self.cluster_gid(gid)
-        if uid not in (None, inode.uid) or not (gid is None or gid in own.groups):
+        gid = None if gid is None else self.cluster_gid(gid)
+        if own and (uid not in (None, inode.uid) or gid not in (None, inode.gid, *own.groups)):
             raise TideError(Code.NOT_PERMITTED, "another owner, or a group that the user is not in")
         return uid, gid
 
@@ -143,18 +162,26 @@ UNMAPPED = IdMap()
 _NOBODY_ID = 65_534
 
 
-def _entry_for(own: OwnUser, entries: Acl, gid: int) -> Acl:
-    """A user entry with the permissions of the user's groups, if the kernel would miss any."""
-    named = {(entry.tag, entry.id) for entry in entries}
-    if (Tag.USER, own.uid) in named or named.isdisjoint((Tag.GROUP, one) for one in own.unpaired):
-        return ()
-    granted = (
-        entry.permissions
+def _names(entry: AclEntry, own: OwnUser) -> bool:
+    return entry.tag is Tag.USER and entry.id == own.uid
+
+
+def _with_mask(mode: int) -> Acl:
+    """The ACL that is equivalent to a mode, with a mask."""
+    tags = {Tag.USER_OBJ: 6, Tag.GROUP_OBJ: 3, Tag.MASK: 3, Tag.OTHER: 0}
+    return tuple(AclEntry(tag, mode >> shift & 7) for tag, shift in tags.items())
+
+
+def _unseen_permissions(own: OwnUser, entries: Acl, gid: int) -> int | None:
+    """The permissions of all the user's groups; None if the kernel knows each of these groups."""
+    by_group = [
+        (entry.id if entry.tag is Tag.GROUP else gid, entry.permissions)
         for entry in entries
-        if (entry.tag is Tag.GROUP and entry.id in own.groups)
-        or (entry.tag is Tag.GROUP_OBJ and gid in own.groups)
-    )
-    return (AclEntry(Tag.USER, reduce(or_, granted), own.uid),)
+        if entry.tag in (Tag.GROUP, Tag.GROUP_OBJ)
+    ]
+    if own.unpaired.isdisjoint(group for group, _ in by_group):
+        return None
+    return reduce(or_, (permissions for group, permissions in by_group if group in own.groups))
 
 
 def _renumbered(entries: Acl, users: dict[int, int], groups: dict[int, int]) -> bytes:

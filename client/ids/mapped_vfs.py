@@ -11,6 +11,7 @@ import msgspec
 from msgspec.structs import replace
 
 from ...fs import acl
+from ...fs.attributes import Kind
 from ...fs.errors import Code, TideError
 from ...fs.messages.meta import DirectoryEntry
 from ...fs.messages.trash import ACL_XATTR, NO_USER, NOBODY, Actor
@@ -113,13 +114,28 @@ class _Mapping:
         return then(listing, lambda found: ((entry, self._shown(known)) for entry, known in found))
 
     def setattr(self, inode: int, new: NewAttributes, handle: int | None) -> MaybeAwaitable[Known]:
-        def chown(known: Known) -> MaybeAwaitable[Known]:
-            uid, gid = self._follower.ids.new_owner(new.uid, new.gid, known.attributes)
-            return self._vfs.setattr(inode, new._replace(uid=uid, gid=gid), handle)
+        def change(known: Known) -> MaybeAwaitable[Known]:
+            ids = self._follower.ids
+            old = known.attributes
+            uid, gid = ids.new_owner(new.uid, new.gid, old)
+            mode = new.mode
+            # For a user who is not in the group, chmod(2) has removed this bit from the request.
+            if mode is not None and old.kind is Kind.DIRECTORY and ids.is_unseen_member(old):
+                mode |= old.mode & acl.SET_GROUP_ID
+            return self._vfs.setattr(inode, new._replace(mode=mode, uid=uid, gid=gid), handle)
 
-        if new.uid is None and new.gid is None:
+        if (
+            new.uid is None
+            and new.gid is None
+            and (new.mode is None or not self._has_unseen_groups)
+        ):
             return then(self._vfs.setattr(inode, new, handle), self._shown)
-        return then(then(self._vfs.getattr(inode, handle), chown), self._shown)
+        return then(then(self._vfs.getattr(inode, handle), change), self._shown)
+
+    @property
+    def _has_unseen_groups(self) -> bool:
+        own = self._follower.ids.own
+        return own is not None and bool(own.unpaired)
 
     # --- callers
 
@@ -175,23 +191,48 @@ class _Mapping:
         ids = self._follower.ids
         if name == IDS_XATTR:
             return msgspec.json.encode(ids)
+        if name == acl.ACCESS and self._has_unseen_groups:
+            return self._access_acl(inode)
         value = self._vfs.getxattr(inode, name, user=user and ids.checked_user(user))
-        if name == acl.ACCESS and ids.own is not None:
-            return then(value, partial(self._shown_acl, inode))
         if name in acl.NAMES or name == ACL_XATTR:
             return then(value, ids.local_acl)
         return then(value, partial(local_report, ids, name))
 
-    def _shown_acl(self, inode: int, value: bytes) -> MaybeAwaitable[bytes]:
-        found = self._vfs.getattr(inode, None)
-        return then(found, lambda known: self._follower.ids.shown_acl(value, known.attributes))
+    def _access_acl(self, inode: int) -> MaybeAwaitable[bytes]:
+        def shown(stored: bytes, known: Known) -> bytes:
+            if value := self._follower.ids.shown_acl(stored, known.attributes):
+                return value
+            raise TideError(Code.NO_ATTRIBUTE)
+
+        def found(stored: bytes) -> MaybeAwaitable[bytes]:
+            return then(self._vfs.getattr(inode, None), partial(shown, stored))
+
+        def failed(error: TideError) -> MaybeAwaitable[bytes]:
+            if error.code is not Code.NO_ATTRIBUTE:
+                raise error
+            return found(b"")
+
+        try:
+            stored = self._vfs.getxattr(inode, acl.ACCESS)
+        except TideError as error:
+            return failed(error)
+        return then(stored, found, failed)
 
     def setxattr(
         self, inode: int, name: bytes, value: bytes, flags: int, *, uid: int = 0, **options: bool
     ) -> MaybeAwaitable[None]:
-        if name in acl.NAMES:
-            value = self._follower.ids.cluster_acl(value)
-        return self._vfs.setxattr(inode, name, value, flags, uid=self._checked_uid(uid), **options)
+        ids = self._follower.ids
+        setting = partial(self._vfs.setxattr, inode, name, flags=flags, uid=self._checked_uid(uid))
+
+        def set_acl(known: Known) -> MaybeAwaitable[None]:
+            is_member = ids.is_unseen_member(known.attributes)  # so set-group-id stays (acl(5))
+            return setting(
+                ids.stored_acl(value, known.attributes), **({} if is_member else options)
+            )
+
+        if name == acl.ACCESS and self._has_unseen_groups:
+            return then(self._vfs.getattr(inode, None), set_acl)
+        return setting(ids.cluster_acl(value) if name in acl.NAMES else value, **options)
 
     def removexattr(self, inode: int, name: bytes, *, uid: int = 0) -> MaybeAwaitable[None]:
         return self._vfs.removexattr(inode, name, uid=self._checked_uid(uid))

@@ -91,7 +91,8 @@ def test_the_kernel_decides_as_the_servers_do(seed):
     for user, local, ids in personal_machines(draw):
         here = User(local.uid, {local.gid, *local.groups})
         for inode, entries in (inode_of(draw) for _ in range(10 if local.uid else 0)):
-            shown = entries and acl.decode(ids.shown_acl(acl.encode(entries), inode))
+            value = ids.shown_acl(acl.encode(entries) if entries else b"", inode)
+            shown = acl.decode(value) if value else None
             for wanted in (READ, WRITE, SEARCH):
                 expected = permits(User(user.uid, user.groups), wanted, inode, entries)
                 assert permits(here, wanted, ids.shown(inode), shown) == expected
@@ -104,7 +105,7 @@ def test_writing_back_what_is_shown_gives_nobody_else_access(seed):
         inode, entries = inode_of(draw)
         own = replace(inode, uid=user.uid)
         shown = ids.shown(own)
-        assert ids.new_owner(shown.uid, shown.gid, own) == (user.uid, None)
+        assert ids.new_owner(shown.uid, shown.gid, own) == (user.uid, own.gid)
         with pytest.raises(TideError, match="another owner"):
             ids.new_owner(shown.uid + 1, None, own)
         if entries:
@@ -113,6 +114,9 @@ def test_writing_back_what_is_shown_gives_nobody_else_access(seed):
             copied = acl.decode(ids.cluster_acl(ids.shown_acl(value, inode)))
             assert {*entries} <= {*copied}
             assert {(one.tag, one.id) for one in {*copied} - {*entries}} <= {(Tag.USER, user.uid)}
+        if value := ids.shown_acl(acl.encode(entries) if entries else b"", inode):
+            stored = acl.decode(ids.stored_acl(value, own))
+            assert {*stored} <= {*entries} if entries else acl.is_minimal(stored)
 
 
 @seeded

@@ -60,9 +60,9 @@ def test_three_laptops_and_a_workstation_share_a_project(team):
     alice.sh(f"cd project; git init -q repo; cd repo; echo 1 > f; git add f; {GIT} commit -qm one")
     assert [owner(project / name) for name in people] == [(ALICE, LAB), (BOB, LAB), (CAROL, LAB)]
     files = [f"project/{name}" for name in people]
-    assert alice.owners(*files) == [(ME, ME), (BOB, ME), (CAROL, ME)]
-    assert bob.owners(*files) == [(BOB, ME), (ME, ME), (CAROL, ME)]
-    assert carol.owners(*files) == [(CAROL, ME), (BOB, ME), (ME, ME)]
+    assert alice.owners(*files) == [(ME, LAB), (BOB, LAB), (CAROL, LAB)]
+    assert bob.owners(*files) == [(BOB, LAB), (ME, LAB), (CAROL, LAB)]
+    assert carol.owners(*files) == [(CAROL, LAB), (BOB, LAB), (ME, LAB)]
     there = [WORKSTATION_IDS["alice"], WORKSTATION_IDS["bob"], 2_000_000_000 + CAROL]
     assert bob_there.owners(*files) == [(uid, WORKSTATION_LAB) for uid in there]
     for reader, seat in (*people.items(), ("bob", bob_there), ("guest", guest)):
@@ -83,8 +83,8 @@ def test_three_laptops_and_a_workstation_share_a_project(team):
     carol.tidefs("mount", carol.address, carol.point, "--mode", "coda")
     carol.sh("cd project; echo carol >> alice; git init -q own; git -C own status")
     assert carol.owners("project/carol", "project/own", "project/alice") == [
-        *[(ME, ME)] * 2,
-        (CAROL, ME),
+        *[(ME, LAB)] * 2,
+        (CAROL, LAB),
     ]
     assert not (project / "own").exists()
     carol.tidefs("reconnect", carol.point)
@@ -98,15 +98,16 @@ def laptop(team):
     return team.mounted("spare", ME, "--user carol")
 
 
-def test_copies_keep_the_group_of_the_project_and_its_acl(team, laptop):
+def test_copies_get_their_group_and_acl_as_on_a_local_disk(team, laptop):
     project = project_of(team, "copies")
     laptop.sh("cd ..; mkdir -p tree/sub; echo 1 > tree/sub/file; ln -s sub tree/link")
     laptop.sh(
         "cd copies; for copy in cp rsync tar; do mkdir $copy; done; cp -a ../../tree/sub/file cp;"
         " rsync -a ../../tree/sub/file rsync; tar -C ../../tree/sub -c file | tar -C tar -xp;"
-        " cp -a ../../tree .; chgrp -R me tree; sync ."
+        " cp -r ../../tree .; chmod 00750 tree; setfacl -m o::x tree; mkdir tree/new; sync ."
     )
-    assert {owner(path) for path in project.rglob("*")} == {(CAROL, LAB)}
+    files = [project / name for name in ("cp/file", "rsync/file", "tar/file", "tree/new")]
+    assert [*map(owner, files)] == [*[(CAROL, CAROL)] * 2, *[(CAROL, LAB)] * 2]
 
     laptop.sh(f"cd copies; touch own; setfacl -m u:{CAROL}:r own; cp -a own same; sync .")
     before = acl_of(project / "own")
@@ -117,6 +118,25 @@ def test_copies_keep_the_group_of_the_project_and_its_acl(team, laptop):
 
     laptop.sh("touch outside; sync .")
     assert owner(team.office / "outside") == (CAROL, CAROL)
+
+
+def test_a_group_shares_by_its_mode_and_an_editor_adds_no_reader(team, laptop):
+    project = team.office / "plain"
+    project.mkdir()
+    for path, mode in ((project, 0o2770), (project / "doc", 0o660), (project / "read", 0o640)):
+        if path != project:
+            path.write_text("one\n")
+        os.chown(path, BOB, LAB)
+        path.chmod(mode)
+    named = project_of(team, "named") / "doc"
+    named.write_text("one\n")
+    before = acl_of(project / "doc"), acl_of(named)
+    laptop.sh("cat plain/read; sed -i s/one/two/ plain/doc named/doc; sync plain named")
+    assert laptop.is_refused("echo >> plain/read")
+    assert (owner(project / "doc"), owner(named)) == ((CAROL, LAB), (CAROL, LAB))
+    assert (acl_of(project / "doc"), acl_of(named)) == before
+    (project / "read").chmod(0o600)
+    assert laptop.is_refused("cat plain/read")
 
 
 def test_the_user_restores_from_the_trash_and_clones(team, laptop):
@@ -150,7 +170,7 @@ def test_groups_and_limits_change_without_a_remount(team, mode):
     team.admin("access set", name, "--read-only")
     wait_until(lambda: erin.is_refused(f": >> {mode}/plan", "Read-only"))
     erin.tidefs("mount", "--takeover", erin.address, erin.point, "--mode", mode)
-    assert erin.owners(mode) == [(0, ME)]
+    assert erin.owners(mode) == [(0, gid)]
     assert erin.is_refused(f"touch {mode}/new", "Read-only")
     team.admin("access set", name, "--read-write")
     wait_until(lambda: erin.sh(f"touch {mode}/new; sync {mode}", check=False).returncode == 0)

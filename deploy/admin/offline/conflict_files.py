@@ -183,7 +183,7 @@ def _restore_attributes(path: Path, change: RefusedChange) -> None:
     mode = change.mode
     ids = ids_at(path.parent)
     try:
-        os.lchown(path, ids.local_uid(change.uid), ids.shown_gid(change.gid))
+        os.lchown(path, ids.local_uid(change.uid), ids.local_gid(change.gid))
     except PermissionError:  # the inode belongs to the user who resolves
         mode &= ~(stat.S_ISUID | stat.S_ISGID)
     if change.action != Action.SYMLINK:
