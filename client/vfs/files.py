@@ -124,7 +124,9 @@ class FileOperations:
         writes = bool(flags & (os.O_ACCMODE | os.O_TRUNC))
         if writes and is_in_snapshot(inode):
             raise TideError(Code.READ_ONLY, "nothing in a snapshot can be changed")
-        if writes and (coming := self._local_changes.before_change_of(inode)) is not None:
+        # Many programs only read a file that they open with O_RDWR.
+        changes = flags & (os.O_WRONLY | os.O_TRUNC | os.O_APPEND)
+        if changes and (coming := self._local_changes.before_change_of(inode)) is not None:
             return then(coming, lambda _: self._open(inode, flags, kill_privileges))
         return self._open(inode, flags, kill_privileges)
 
