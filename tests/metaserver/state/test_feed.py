@@ -75,6 +75,10 @@ WITH_EVENTS = {
     *(kind.__name__ for kind in SUBJECTS),
 }
 WITHOUT_EVENTS = {
+    "AddPerson",
+    "SetGroups",
+    "RemovePerson",
+    "SetLimits",
     "SetContact",
     "BeginMove",
     "AbortMove",

@@ -50,9 +50,10 @@ async def volume(stage: Stage, name=WORK, parent=ROOT, **settings) -> int:
 
 async def limited(stage: Stage, kind: OwnerKind, bytes_max=0, inodes_max=0) -> Owner:
     """An owner with this quota, in a new volume."""
-    owner = Owner(await volume(stage), kind, 0 if kind is OwnerKind.VOLUME else CALLER.uid)
+    has_id = kind in (OwnerKind.USER, OwnerKind.GROUP)
+    owner = Owner(await volume(stage), kind, CALLER.uid if has_id else 0)
     await set_limit(stage, owner, bytes_max, inodes_max)
-    return owner
+    return Owner(owner.volume, OwnerKind.USER, CALLER.uid) if kind is OwnerKind.DEFAULT else owner
 
 
 async def set_limit(stage: Stage, owner: Owner, bytes_max: int, inodes_max: int) -> None:
