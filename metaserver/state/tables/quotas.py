@@ -180,16 +180,18 @@ class Quotas:
 
     def limit(self, owner: Owner) -> Used:
         """The limits that apply to an owner; 0: none."""
+        if owner.kind == OwnerKind.VOLUME:
+            volume = self._volumes.get(owner.volume)
+            return Used(volume.bytes_max, volume.inodes_max)
         own = self.own_limit(owner)
         default = self.default_for(owner)
         return Used(own.stored_bytes or default.stored_bytes, own.inodes or default.inodes)
 
     def own_limit(self, owner: Owner) -> Used:
         """The limits that were set for an owner."""
-        if owner.kind != OwnerKind.VOLUME:
-            return self.limits_in(owner.volume).get(owner, NOTHING)
-        volume = self._volumes.get(owner.volume)
-        return Used(volume.bytes_max, volume.inodes_max)
+        if owner.kind == OwnerKind.VOLUME:
+            return self.limit(owner)
+        return self.limits_in(owner.volume).get(owner, NOTHING)
 
     def default_for(self, owner: Owner) -> Used:
         """The limits that apply to an owner who has none."""
