@@ -183,6 +183,8 @@ class Quotas:
         if owner.kind == OwnerKind.VOLUME:
             volume = self._volumes.get(owner.volume)
             return Used(volume.bytes_max, volume.inodes_max)
+        if not self.limits_in(owner.volume):
+            return NOTHING
         own = self.own_limit(owner)
         default = self.default_for(owner)
         return Used(own.stored_bytes or default.stored_bytes, own.inodes or default.inodes)
