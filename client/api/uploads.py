@@ -52,7 +52,7 @@ class _Run:
         self._files: list[tuple[_Upload, SmallFile]] = []
         self._data_bytes = 0
         self._directories: dict[bytes, ResolvedPath] = {}
-        """Those in which the user may create files, as of this run."""
+        """Those in which the user may create files. Each request starts with none."""
 
     async def add(self, upload: _Upload) -> None:
         above, name = os.path.split(encoded(upload.path))
