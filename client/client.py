@@ -594,10 +594,10 @@ def _journals(
 
     def author() -> Author:
         point = os.fsencode(identity.mount_point)
-        return Author(cluster, meta.history or 0, options.mode.name, point, meta.gate.root)
+        return Author(cluster, options.mode.name, point, meta.gate.root)
 
     @asynccontextmanager
-    async def open_core(entries: EntrySource) -> AsyncIterator[tuple[Core, int | None]]:
+    async def open_core(entries: EntrySource) -> AsyncIterator[Core]:
         client = await open_client(
             ports,
             identity._replace(cluster=cluster, client=meta.client),
@@ -608,7 +608,7 @@ def _journals(
         if store is not None:
             store.serve(cluster, entries)
         try:
-            yield client.vfs.core, client.meta.history
+            yield client.vfs.core
         finally:
             await client.stop()  # what is unsent is still in the journal
 

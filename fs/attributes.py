@@ -93,7 +93,9 @@ class Attributes(Message):
     caching: str = ""  # the consistency mode that was set for this directory, or a referral mark
     content_version: int = 0
     """Of a file: the data version of the last change of its contents. Later data versions only
-    invalidate caches. 0: not stated, as for changes before cluster version 4."""
+    invalidate caches. 0: not stated, as for changes before cluster version 4.
+
+    Of a directory: its data version before a recovery raised that, until an entry changes."""
 
 
 def referral_mark(epoch: int) -> str:
@@ -140,7 +142,10 @@ def removals(data_version: int, size: int) -> int:
 
 
 def was_rewritten(before: Attributes, now: Attributes) -> bool:
-    """Whether a client has changed the contents of a file between these versions."""
+    """Whether a client has changed the contents of a file, or the entries of a directory, between
+    these versions."""
+    if now.kind is Kind.DIRECTORY:
+        return before.data_version not in (now.data_version, now.content_version)
     return now.data_version != before.data_version and not was_only_invalidated(before, now)
 
 
@@ -151,12 +156,13 @@ def was_only_invalidated(before: Attributes, now: Attributes) -> bool:
     versions, so that all clients reread it (`metaserver/state/operations/chunks.py`). Before
     cluster version 4, only the unchanged ctime shows this.
     """
+    if now.kind is not Kind.FILE:
+        return False
     if now.content_version:
         return before.data_version < now.data_version and has_contents_of(now, before.data_version)
     marks = now.change - before.change
     return (
-        now.kind is Kind.FILE
-        and marks > 0
+        marks > 0
         and marks == now.data_version - before.data_version
         and (now.ctime_ns, now.mtime_ns, now.size)
         == (before.ctime_ns, before.mtime_ns, before.size)

@@ -16,11 +16,9 @@ LATER_FIRST_LINE = re.compile(rb"TideFS write-back journal \d+\n")
 
 
 class Author(msgspec.Struct, array_like=True, frozen=True):
-    """The client that writes a journal. ``history``: ``SessionOpened.history``. ``root``: the inode
-    at the mount ``point``."""
+    """The client that writes a journal. ``root``: the inode at the mount ``point``."""
 
     cluster: str
-    history: int
     mode: str
     point: bytes
     root: int

@@ -42,9 +42,8 @@ DAMAGED = "its journal has an incomplete or damaged entry: check the last change
 _LASTING = frozenset({Code.ACCESS_DENIED, Code.NOT_SUPPORTED, Code.NO_SPACE, Code.READ_ONLY})
 """The errors after which a journal is left for a later mount."""
 
-OpenCore = Callable[[EntrySource], AbstractAsyncContextManager[tuple[Core, int | None]]]
-"""Opens a client with leases and without write-back, whose salvage store knows these entries. Also
-gives the history of its session."""
+OpenCore = Callable[[EntrySource], AbstractAsyncContextManager[Core]]
+"""Opens a client with leases and without write-back, whose salvage store knows these entries."""
 
 
 class OfflineFacts(Protocol):
@@ -120,12 +119,10 @@ class JournalRecovery:
             contents.sent = max(contents.sent, offline.position(files.id))
             contents.renumber({inode: offline.to_remote(inode) for inode in contents.seen})
         entries = _Entries(contents.places())
-        async with self._open_core(entries) as (core, history):
+        async with self._open_core(entries) as core:
             unsaved = core.salvage.unsaved_writes
-            resumed = None
-            if contents.start is None or contents.start.author.history == history:
-                await _wait_for_tails(core.meta, contents)
-                resumed = await _resume(core.meta, files.id)
+            await _wait_for_tails(core.meta, contents)
+            resumed = await _resume(core.meta, files.id)
             records = contents.unsent(0 if resumed is None else resumed.progress.position)
             if resumed is None:
                 for record in records:

@@ -179,6 +179,7 @@ def _with_entries(
         ctime_ns=now_ns,
         change=directory.change + changes,
         data_version=directory.data_version + changes,
+        content_version=0,
     )
 
 

@@ -13,7 +13,8 @@ from typing import Any, NamedTuple
 
 from msgspec.structs import replace
 
-from ...fs.codec import pack, unpack
+from ...fs.attributes import Kind
+from ...fs.codec import pack, unpack, unpack_stored
 from ...fs.errors import Code, TideError
 from ...fs.ids import version_of
 from ...fs.messages.access import Access
@@ -27,12 +28,12 @@ from . import keys
 from .entries import DoubtChunks, EndSession, LogEntry
 from .machine import State
 from .operations.access import SUCCESSIONS_MAX
+from .tables import trash_records
 from .tables.accesses import ROLES, Rotation
 from .tables.catalog import Tables
 from .tables.goal import goal_in, put_goal
-from .tables.inode import Inode
+from .tables.inode import decoded
 from .tables.recovery import RecoveryRecord
-from .tables.trash_records import TrashDirectory
 
 
 class AuthorityChoice(NamedTuple):
@@ -105,15 +106,6 @@ FENCED_MAX = 32
 RECORDS_AT_ONCE = 5_000
 
 _PRESERVED_KEY_AT = len(keys.numbered(keys.PRESERVED, 0))
-_VERSIONS = {
-    prefix: [kind.__struct_fields__.index(name) for name in names]
-    for prefix, kind, names in (
-        (keys.INODE, Inode, ("change", "data_version", "content_version")),
-        (keys.TRASH_DIRECTORY, TrashDirectory, ("source_change", "version")),
-    )
-}
-"""By table, the positions of the fields by which clients validate their caches, and of copies of
-these fields."""
 
 
 class Founding(NamedTuple):
@@ -193,8 +185,9 @@ def apply_unlogged(state: State, request: Request[Any]) -> None:
 
 
 def _end_sessions(state: State, progress: Callable[[], None]) -> None:
-    """Expire all sessions: their leases, locks, cached replies and write-back logs may be out of
-    date. A client whose session has expired relies on none of them."""
+    """Expire all sessions: their leases, locks and cached replies may be out of date, and a client
+    whose session has expired relies on none of them. The write-back logs remain, so that no batch
+    is applied twice. A log that lacks a batch refuses the next one by its number."""
     for record in list(state.sessions()):
         for inode in sorted(set(state.overwritten_in(record.session))):
             apply_unlogged(state, DoubtChunks(list(state.handles_of(inode))))
@@ -202,32 +195,44 @@ def _end_sessions(state: State, progress: Callable[[], None]) -> None:
         progress()
     for silent in list(state.tables.sessions.silent.all()):
         apply_unlogged(state, EndSession(silent.record.session, expired=True))
-    for log in list(state.tables.write_back_logs.all()):
-        state.tables.write_back_logs.drop(log.number)
 
 
 def _raise_versions(state: State, jump: int, progress: Callable[[], None]) -> None:
     """Raise the versions of all inodes, to invalidate all caches. The inodes preserved for
     snapshots jump by the same amount, so that they still compare equal to unchanged live inodes."""
     kv = state.tables.kv
-    for prefix in (*_VERSIONS, keys.PRESERVED):
+    for prefix in (*_RAISED, keys.PRESERVED):
         after = b""
         while records := list(islice(kv.scan(prefix, after), RECORDS_AT_ONCE)):
             for key, value in records:
                 if prefix != keys.PRESERVED:
-                    kv.put(key, _raised(value, _VERSIONS[prefix], jump))
+                    kv.put(key, _RAISED[prefix](value, jump))
                 elif value and key[_PRESERVED_KEY_AT:].startswith(keys.INODE):
-                    kv.put(key, value[:1] + _raised(value[1:], _VERSIONS[keys.INODE], jump))
+                    kv.put(key, value[:1] + _raised_inode(value[1:], jump))
             after = records[-1][0]
             progress()
 
 
-def _raised(packed: bytes, positions: Sequence[int], jump: int) -> bytes:
-    fields = unpack(packed)
-    for position in positions:
-        if position < len(fields):
-            fields[position] += jump
-    return pack(fields)
+def _raised_inode(packed: bytes, jump: int) -> bytes:
+    inode = decoded(packed)
+    if inode.kind is Kind.DIRECTORY:
+        inode.content_version = inode.data_version
+    elif inode.content_version:
+        inode.content_version += jump
+    inode.change += jump
+    inode.data_version += jump
+    return inode.packed()
+
+
+def _raised_trash_directory(packed: bytes, jump: int) -> bytes:
+    """Its versions are copies of those of an inode."""
+    directory = trash_records.TrashDirectory(*unpack_stored(packed))
+    directory.source_change += jump
+    directory.version += jump
+    return trash_records.packed(directory)
+
+
+_RAISED = {keys.INODE: _raised_inode, keys.TRASH_DIRECTORY: _raised_trash_directory}
 
 
 def _replace_group(state: State, founding: Founding, term: int) -> None:

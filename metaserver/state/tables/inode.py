@@ -83,6 +83,8 @@ class Inode(msgspec.Struct, array_like=True):
         """Record a change of the content or the entries: update mtime and ctime."""
         self.mtime_ns = time_ns
         self.data_version += 1
+        if self.kind is Kind.DIRECTORY:
+            self.content_version = 0
         self.changed(time_ns)
 
 

@@ -36,7 +36,7 @@ def journal(*more):
     files = JournalFiles(RealDisk(default_directory()), "one", 5)
     files.create()
     frames = FrameFile(files.disk.open(files.path(1), create=True), FIRST_LINE, encode_entry)
-    start = Start(Author("one", 0, "strict", POINT.encode(), ROOT), 0, 0, 0)
+    start = Start(Author("one", "strict", POINT.encode(), ROOT), 0, 0, 0)
     for entry in (start, made(0, data=b"text"), made(1, Rename(ROOT, b"a", ROOT, b"b", 0)), *more):
         frames.append(entry)
     frames.close()

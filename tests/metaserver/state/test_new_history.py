@@ -39,7 +39,8 @@ def test_versions_jump_and_equal_versions_stay_equal(cluster):
     state = founded(cluster.state)
     tables, tree = state.tables, state.tables.trash.tree
     assert check(state) == []
-    assert (list(state.sessions()), list(tables.write_back_logs.all())) == ([], [])
+    assert list(state.sessions()) == []
+    assert len(list(tables.write_back_logs.all())) == 1
     assert 1 << 32 < tables.inodes.require(kept).data_version < 1 << 48
     past = state.at(tables.history.list.numbered(snapshot.number)).tables
     assert past.inodes.require(kept).data_version == tables.inodes.require(kept).data_version

@@ -8,26 +8,20 @@ import pytest
 import trio
 from tidefs.fs.messages.clients import EvictClient
 from tidefs.fs.messages.recovery import AcceptRecovery
-from tidefs.metaserver.state.kv_memory import MemoryKeyValue
-from tidefs.metaserver.state.new_history import Founding
-from tidefs.metaserver.storage import founding
-from tidefs.metaserver.storage.recovery import recover
-from tidefs.metaserver.storage.store_memory import MemoryStores
 from tidefs.tests import tiers
 from tidefs.tests.depth import deep
-from tidefs.tests.metaserver.storage.founding import Scratch
 
 from ..command import run
 from ..harness import stage as stages
 from ..harness.checkers.synced_log import Style, SyncedLog
 from ..harness.client_host import Application, ClientHost
 from ..harness.cluster import Lies
-from ..harness.compose import CLUSTER_ID, mount
+from ..harness.compose import mount
 from ..harness.inside import check_state, tail_writers, what_is_left
 from ..harness.user import User
 from ..workloads import synced_loggers
 from ..workloads.synced_loggers import SyncedLogger
-from .backups import back_up, restore
+from .backups import back_up, found_group_from_the_leader, restore
 from .moving import Moving
 from .outage_scenes import LAPSE_S
 from .scene_steps import administer, tables, until
@@ -140,36 +134,7 @@ def test_a_volume_is_frozen_for_a_move_with_all_its_synced_sizes(seed):
     stages.play(scene)
 
 
-async def found_group_from_the_leader(stage):
-    """What `tidefs cluster recover` does after the loss of both other members."""
-    cluster, survivor = stage.cluster, stage.leader()
-    former = cluster.places()
-    for member in cluster.metaservers:
-        member.stop(machine=True)
-        member.retired = member is not survivor
-    cluster.metaservers[:] = [survivor]
-    await trio.sleep(LAPSE_S)  # the recovery ends all sessions
-    disk, scratch = survivor.disk, Scratch(survivor.disk, MemoryKeyValue())
-    found = await recover(disk, MemoryStores(disk), CLUSTER_ID)
-    await founding.clear_scratch(disk)
-    state = await founding.load_survivor(scratch, found)
-    cluster.watch.lose_entries_after(state.totals.applied_index)
-    plan = Founding(survivor.place, former, cluster.watch.term, survivor.clock.wall_ns())
-    await founding.found_group(disk, scratch, state, plan, lambda: None)
-    found.oplog.close()
-    survivor.start()
-
-
-FALSE_REPORT = pytest.mark.xfail(
-    strict=True,
-    reason="after a recovery, a journal's synced append is reported as possibly lost",
-    raises=pytest.RaisesGroup(pytest.RaisesExc(match="reports .* the loss of synced data")),
-)
-
-
-@pytest.mark.parametrize(
-    "seed", [pytest.param(0, marks=FALSE_REPORT), *tiers.seeds(4, quick=2)[1:]]
-)
+@pytest.mark.parametrize("seed", tiers.seeds(4, quick=2))
 def test_the_survivor_of_a_lost_majority_recovers_the_synced_sizes(seed):
     async def scene(stage):
         loggers = Loggers(stage, f"majority {seed}")
