@@ -7,6 +7,7 @@ from tidefs.fs.limits import CHUNK_BYTES, KIB, MIB
 from tidefs.fs.messages.meta import GetStatus
 from tidefs.fs.messages.recovery import ReadBackup, RecordBackup, ReleaseBackup
 from tidefs.fs.messages.snapshots import CreateSnapshot, RemoveSnapshot, SetTrash
+from tidefs.metaserver.service.backups import ABANDONED_S
 from tidefs.metaserver.service.trash_purger import TrashPurger
 from tidefs.tests.sim.harness.inside import check_state
 from tidefs.tests.sim.harness.stage import play
@@ -162,3 +163,22 @@ def test_a_write_that_waits_for_a_second_replica_copies_no_pinned_chunk():
         assert await stored(stage) == b"ab"
 
     play(scene, chunkservers=2, replicas=2)
+
+
+@pytest.mark.parametrize("ending", ["last piece", "closed connection", "silence"])
+def test_a_backup_blocks_another_only_until_it_ends(ending):
+    async def scene(stage):
+        first, second = [(await stage.mount(host)).vfs.core.meta for host in ("c0", "c1")]
+        assert (await first.call(ReadBackup(1, 0))).pairs
+        began_s = trio.current_time()
+        with trio.move_on_after(1) as waiting:
+            await second.call(ReadBackup(2, 0))
+        assert waiting.cancelled_caught
+        if ending == "last piece":
+            assert not (await first.call(ReadBackup(1, 1))).pairs
+        elif ending == "closed connection":
+            stage.break_connections("c0", stage.leader().host)
+        assert (await second.call(ReadBackup(2, 0))).pairs
+        assert (trio.current_time() - began_s) // ABANDONED_S == (ending == "silence")
+
+    play(scene)

@@ -15,6 +15,7 @@ from typing import Any
 import trio
 from tidefs.client.vfs.interface import LockRange
 from tidefs.deploy.fstest.stress.checkers.excuses import ExcuseLedger
+from tidefs.fs.errors import Code, TideError
 from tidefs.fs.limits import CHUNK_BYTES, INLINE_MAX_BYTES, KIB, LOCK_END
 from tidefs.fs.messages.base import Request
 from tidefs.fs.messages.recovery import ReadBackup, RecordBackup, ReleaseBackup
@@ -261,10 +262,24 @@ class SyncedLogger(Sharer):
             await self._ask(f"close {as_text(opened)}", self._files.pop(opened).close)
 
     async def _back_up(self) -> None:
-        """Pin the chunks, as a metadata backup does."""
+        """Take a metadata backup for the sake of its pin, and discard it."""
         run = self._random.getrandbits(32) + 1
-        await self._request(ReadBackup(run, 0))
-        await self._request(RecordBackup(run))
+        if await self._ask(f"read backup {run}", partial(self._read_backup, run)):
+            await self._request(RecordBackup(run))
+
+    async def _read_backup(self, run: int) -> bool:
+        """Read all pieces: the metaserver serves no other backup before. False: a new connection,
+        or another application of this mount, has ended the backup."""
+        piece = 0
+        try:
+            with calling(as_text(self.base)):
+                while (await self.user.vfs.core.meta.call(ReadBackup(run, piece))).pairs:
+                    piece += 1
+        except TideError as error:
+            if error.code is not Code.STALE_SEQUENCE or not piece:
+                raise
+            return False
+        return True
 
     async def _request(self, request: Request[Any]) -> None:
         async def call() -> None:
