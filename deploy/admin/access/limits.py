@@ -147,11 +147,14 @@ def _shown(time_s: int) -> str:
     return time.strftime("%Y-%m-%d %H:%M", time.localtime(time_s))
 
 
-def describe_limits(access: Access, people: People, volumes: dict[int, str], path: str) -> str:
-    """The kind and the limits of an access. ``path``: the directory to which it is limited."""
+def describe_limits(
+    access: Access, users: dict[int, str], volumes: dict[int, str], path: str
+) -> str:
+    """The kind and the limits of an access. ``users`` and ``volumes``: the names by id. ``path``:
+    the directory to which it is limited."""
     parts = []
-    if access.is_personal:
-        parts += [f"personal: as {user.name}" for user in people.users if user.uid == access.uid]
+    if access.is_personal and access.uid in users:
+        parts.append(f"personal: as {users[access.uid]}")
     elif access.uid == ANY_BUT_ROOT:
         parts.append("shared: as any user but root")
     if access.directory:

@@ -121,7 +121,7 @@ class Export:
         """How many of the files are incomplete."""
         self.size_bytes = 0
         self.problems: list[str] = []
-        self._contents = CacheContents(Path(reachable(str(directory))))
+        self._scan(Path(reachable(str(directory))))
         self._numbers = InodeNumbers(self._contents.journal.tree.kv)
         self._directory = ExportDirectory(destination)
         self._report = report
@@ -167,6 +167,12 @@ class Export:
         lines += record_lines(self._contents.record)
         with self._directory.new_file([LIST]) as (new, _), open(new, "wb", closefd=False) as file:
             file.write("".join(f"{on_one_line(line)}\n" for line in lines).encode())
+
+    def _scan(self, directory: Path) -> CacheContents:
+        self._contents: CacheContents = CacheContents(directory)
+        conflicts = self._contents.journal.conflicts
+        self._conflicts = {conflict.ours: conflict for conflict in reversed(conflicts)}
+        return self._contents
 
     def _make_directories(self) -> None:
         for change in self._contents.journal.changes:
@@ -232,7 +238,7 @@ class Export:
         for _ in range(SCANS_MAX - 1):
             if not missing:
                 break
-            self._contents = again = CacheContents(first.directory)
+            again = self._scan(first.directory)
             files = [
                 file for file in again.files if file.inode in missing and file not in self._done
             ]
@@ -325,8 +331,7 @@ class Export:
 
     def _conflict_of(self, file: UnsentFile) -> Conflict | None:
         """Return the conflict whose local version is stored in a quarantined file."""
-        conflicts = self._contents.journal.conflicts if file.origin is UnsentReason.ASIDE else []
-        return next((conflict for conflict in conflicts if conflict.ours == file.source), None)
+        return self._conflicts.get(file.source) if file.origin is UnsentReason.ASIDE else None
 
     def _names(self, inode: int) -> list[bytes]:
         """Return the path components of an inode, as exact bytes."""

@@ -232,11 +232,11 @@ def list_all(source: str) -> None:
 async def _rows(session: Session, records: Sequence[Access] = ()) -> list[list[str]]:
     """Describe these accesses, or else all."""
     volumes = {volume.root: volume.name for volume in (await session.call(ListVolumes())).volumes}
-    people = await session.call(ListPeople())
+    users = {user.uid: user.name for user in (await session.call(ListPeople())).users}
     records = records or (await session.call(ListAccess())).accesses
     paths = await directory_paths(session, {record.directory for record in records} - {0})
     rows = []
     for record in records:
-        limits = describe_limits(record, people, volumes, paths.get(record.directory, ""))
+        limits = describe_limits(record, users, volumes, paths.get(record.directory, ""))
         rows.append([record.name, describe_validity(record), limits])
     return rows

@@ -34,7 +34,7 @@ def add_person(tables: Tables, request: AddPerson, payload: Buffer) -> Perform:
     """Apply ``AddPerson``. A removed user who is added again has the former id, and its files."""
     name = request.user.name
     uids = {user.name: user.uid for user in tables.people.users()}
-    uid = _id_for(request.user, uids, "user")
+    uid = _id_for(request.user, uids, _holders(uids), "user")
     before = tables.people.user(name)
     if before is not None and not before.is_removed:
         raise TideError(
@@ -112,16 +112,21 @@ def _gids(tables: Tables, wanted: list[NewId]) -> dict[str, int]:
     if len(wanted) > GROUPS_OF_USER_MAX:
         raise TideError(Code.INVALID, f"a user is in at most {GROUPS_OF_USER_MAX} groups")
     known = {group.name: group.gid for group in tables.people.groups()}
+    holders = _holders(known)
     for group in wanted:
-        known[group.name] = _id_for(group, known, "group")
+        gid = known[group.name] = _id_for(group, known, holders, "group")
+        holders[gid] = group.name
     return {group.name: known[group.name] for group in wanted}
 
 
-def _id_for(wanted: NewId, known: dict[str, int], kind: str) -> int:
+def _holders(known: dict[str, int]) -> dict[int, str]:
+    return {number: name for name, number in known.items()}
+
+
+def _id_for(wanted: NewId, known: dict[str, int], holders: dict[int, str], kind: str) -> int:
     """The id of an existing name, or else a free one."""
     name, number = wanted.name, wanted.number
     _check_name(name, kind)
-    holders = {taken: holder for holder, taken in known.items()}
     is_valid = 0 < number <= PERSON_ID_MAX
     if wanted.is_required and known.get(name) != number:
         if not is_valid:
