@@ -4,17 +4,21 @@ import os
 
 import pytest
 from tidefs import admin
+from tidefs.fs.limits import SESSION_LEASE_MS
 from tidefs.tests.deploy.admin.mirror.pairs import Pair
 from tidefs.tests.live_cluster import LiveCluster, Stage
 
 
 @pytest.fixture(scope="module")
-def clusters(tmp_path_factory, _clean_machine):
-    """The lock of a killed command lasts for one session lease."""
+def clusters(request, tmp_path_factory, _clean_machine):
+    """The lock of a killed command lasts for one session lease, so a module that kills many sets a
+    short ``SESSION_LEASE``. The others keep the default: their commands run in the process of
+    pytest, whose garbage collections can outlast a short lease on a busy machine."""
+    lease = getattr(request.module, "SESSION_LEASE", f"{SESSION_LEASE_MS}ms")
     stage = Stage(tmp_path_factory.mktemp("mirror"))
     try:
         yield [
-            LiveCluster(stage.directory / name).start(session_lease="3s")
+            LiveCluster(stage.directory / name).start(session_lease=lease)
             for name in ("source", "target")
         ]
     finally:

@@ -18,6 +18,7 @@ pytestmark = [
     pytest.mark.requires("users"),
 ]
 
+SESSION_LEASE = "3s"
 NAMES = [*"abcde", os.fsdecode(b"\xff\n%41"), "-r *", "x" * 255, ".being-restored-1", "source"]
 SIZES = [0, 1, 100, 16_384, 16_385, 70_000, 400_000]
 REFUSALS = {errno.EEXIST, errno.ENOTEMPTY, errno.EISDIR, errno.ENOTDIR, errno.EINVAL}
