@@ -246,6 +246,7 @@ class Reporter:
             can_code(),
             self._generation.logged,
             self._revocations.changed,
+            self._revocations.moves,
         )
 
     async def _tell_later_term(self, leader: Leader) -> None:
@@ -266,6 +267,7 @@ class Reporter:
             self._capabilities.set_keys(answer.keys, answer.retired)
         if answer.keys is not None:
             await self._revocations.retain(answer.keys)
+        await self._revocations.retain_moves(answer.moves)
         log.info("registered with %s, which leads in term %d", peer.name, answer.term)
         return _Registration(peer, answer.heartbeat_ms)
 

@@ -457,7 +457,9 @@ GROUPS = (
             Check(
                 "RETAINED_COPY",
                 NOTICE,
-                "A volume has moved to another cluster, and its old copy still uses space",
+                "A volume has moved to another cluster, and its old copy still uses space. The"
+                " severity is warning if a restore has brought the copy back, until"
+                " `tidefs backup accept`",
                 "Back up the volume in its new cluster, then run `tidefs volume remove --force`",
             ),
             Check(

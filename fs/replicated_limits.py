@@ -47,6 +47,8 @@ VOLUMES_MAX = 1_000  # a lookup by name scans all volumes, and one reply lists t
 """The maximum number of volumes, including referrals."""
 MOVES_MAX = 32
 """The moves of volumes that a home cluster remembers. It forgets only finished ones."""
+MOVED_MAX = 4_000
+"""The departures and arrivals of volumes that the servers remember for a restore."""
 CONTACT_MAX_BYTES = 4_096
 """The id, directory and addresses of a member cluster in a referral."""
 AUTHORITIES_MAX_BYTES = 16_384

@@ -37,7 +37,7 @@ from ..storage.store import Store
 from ..storage.watermark import WATERMARK
 from .disk_set import DiskSet
 from .open_disk import OpenDisk
-from .server_files import FLOOR, GENERATION, LOGGED, REVOKED, TERM, number_on
+from .server_files import FLOOR, GENERATION, LOGGED, MOVED, REVOKED, TERM, number_on
 from .stores import combined
 from .table import FIRST_ID, FIRST_PATH, TABLE, UNOPENED, DiskRecord, Label, new_label, read_label
 
@@ -408,7 +408,7 @@ class DiskAdministration:
         disk = self._disks.disk_at(record.path)
         try:
             files = BALLAST, TABLE, TERM, FLOOR, GENERATION, BOOT, RECEIPTS, INDEX, SCRUB, WATERMARK
-            for name in (*files, LOGGED, REVOKED, IDENTITY, JOURNAL, INCOMING, CHUNKS, LOCK):
+            for name in (*files, LOGGED, MOVED, REVOKED, IDENTITY, JOURNAL, INCOMING, CHUNKS, LOCK):
                 if disk.exists(name):
                     await disk.remove_large(name)
                     await disk.sync_directory("")

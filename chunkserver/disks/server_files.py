@@ -18,6 +18,7 @@ FLOOR = "floor"
 GENERATION = "generation"
 LOGGED = "logged"
 REVOKED = "revoked"
+MOVED = "moved"
 FILE_MAX_BYTES = 1 << 20
 NUMBER_MAX_BYTES = 32
 _ROW = re.compile(rb"\d{1,19}|(\d{1,19}|-\d{1,18}) \d{1,19}")

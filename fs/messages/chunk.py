@@ -488,6 +488,14 @@ class SyncAllChunks(Request[Done]):
     """Sync all earlier writes to all chunks: see `metaserver/chunks/snapshot_sync.py`."""
 
 
+@method(0x0233)
+class NoteMoves(Request[Done]):
+    """Store pairs of a subject and the log index of its last move. The subject is the root of a
+    volume that has left the cluster, or the negated root of one that has arrived."""
+
+    moves: tuple[tuple[int, int], ...]
+
+
 @method(0x0231)
 class Echo(Request[Done]):
     """Return the payload, which shows that the network carries large packets in both directions."""
@@ -504,6 +512,8 @@ class Registered(Message):
     retired: tuple[bytes, ...] = ()
     later_generation: int = 0
     """Unless 0, the server is *not* registered, because it has had this generation before."""
+    moves: tuple[tuple[int, int], ...] = ()
+    """As in ``NoteMoves``."""
 
 
 @method(0x0240)
@@ -531,6 +541,8 @@ class Register(Request[Registered]):
     """The last ``Heard.logged``."""
     changed: tuple[tuple[int, int], ...] = ()
     """The stored pairs of ``Keys.changed``."""
+    moves: tuple[tuple[int, int], ...] = ()
+    """The stored pairs of ``NoteMoves``."""
 
 
 class ChunkReport(Message):

@@ -32,6 +32,7 @@ class ChunkserverRequests:
         self._reverted = leader.reverted_servers
         self._capabilities = leader.capabilities
         self._revocations = leader.revocations
+        self._lost_moves = leader.lost_moves
         self._incidents = leader.incidents
 
     def register(self, request: chunk_messages.Register, caller: Caller) -> Answer:
@@ -45,11 +46,15 @@ class ChunkserverRequests:
             )
         later = self._chunks.register(caller.peer, request)
         self._revocations.reported(place.server, request.revoked, request.changed)
+        self._lost_moves.reported(request.moves)
         keys = self._capabilities.keys
         retired = self._capabilities.retired
         floor = self._state.write_floor
+        moves = tuple(self._state.tables.recoveries.moves.items())
         return Answer(
-            chunk_messages.Registered(self._heartbeat_ms, self._term, keys, floor, retired, later)
+            chunk_messages.Registered(
+                self._heartbeat_ms, self._term, keys, floor, retired, later, moves
+            )
         )
 
     def report_later_term(self, request: chunk_messages.ReportLaterTerm, caller: Caller) -> Answer:

@@ -56,6 +56,7 @@ from .machines import sites
 from .maintenance_windows import MaintenanceWindows
 from .member_status import MemberView
 from .moves.coordinator import MoveCoordinator
+from .moves.lost_moves import LostMoves
 from .moves.participant import MoveParticipant
 from .moves.writers import WriterSearch
 from .mutations import Mutations
@@ -153,7 +154,12 @@ class Leader:
         self.feeds = FeedKeeper(state, driver, self.connections)
         self.coordinator = MoveCoordinator(driver, self.coherence)
         search = WriterSearch(state, self.sessions.open_files, self.connections)
-        self.participant = MoveParticipant(ports, driver, self.coherence, search, self.coordinator)
+        self.lost_moves = LostMoves(
+            driver, self.coherence, self.chunks.connections, self.revocations
+        )
+        self.participant = MoveParticipant(
+            ports, driver, self.coherence, search, self.coordinator, self.lost_moves
+        )
         self.corrections = Corrections(driver, self.coherence)
         self.trash = TrashPurger(
             state,
@@ -205,6 +211,7 @@ class Leader:
             nursery.start_soon(propagate_sizes, self.driver)
             nursery.start_soon(self.coordinator.run)
             nursery.start_soon(self.participant.run)
+            nursery.start_soon(self.lost_moves.run)
             self.feeds.maintain_in(nursery)
             self.steering.run_in(nursery)
             self.clone_remains.remove_in(nursery)

@@ -87,7 +87,7 @@ class LostRevocations:
         access = self._tables.accesses.get(principal.number)
         if access is None or access.is_refused:
             raise TideError(Code.ACCESS_DENIED, "this machine has no access any more")
-        if not self._is_due(access) and self._is_vouched_for(access):
+        if not self._is_due(access) and self.has_reports(access.servers):
             self.doubted.remove(access.number)
         elif not isinstance(request, _WITHOUT_FILES):
             raise TideError(
@@ -129,13 +129,13 @@ class LostRevocations:
         last = self._tables.recoveries.last
         return last is not None and last.is_held
 
-    def _is_vouched_for(self, access: Access) -> bool:
-        """Whether all chunkservers that are up have reported, and at least one. Those of the
-        machine itself were disconnected by its revocation, and so do not count."""
+    def has_reports(self, own: Sequence[tuple[str, int]] = ()) -> bool:
+        """Whether all chunkservers that are up have reported, and at least one. The ``own`` servers
+        of a machine were disconnected by its revocation, and so do not count."""
         others = {
             record.server
             for record in self._tables.servers.all()
-            if record.role == CHUNKSERVER and (CHUNKSERVER, record.server) not in access.servers
+            if record.role == CHUNKSERVER and (CHUNKSERVER, record.server) not in own
         }
         if not self._is_held() or others <= self._reporters:
             return True

@@ -289,6 +289,7 @@ WRITE_SETS: dict[type[meta.Change[Any]], Callable[[State, Any], Inodes]] = {
     entries.JoinMove: _nothing,
     entries.NoteReport: _switched,
     entries.FollowMove: _followed,
+    entries.RepeatMove: lambda state, change: _root(state, abs(change.subject)),
     quotas.SetQuota: _nothing,
     quotas.ReserveBudgets: _nothing,
     locks.SetLock: _nothing,

@@ -595,6 +595,19 @@ class FollowMove(Change[Done]):
     phase: referrals.Phase
 
 
+@method(0x03B3)
+class RepeatMove(Change[Done]):
+    """Make a volume a retained copy, because the state lacks this pair of ``NoteMoves``."""
+
+    subject: int
+    index: int
+
+
+@method(0x03B4)
+class ConfirmVolumes(Request[Done]):
+    """Let changes continue, because all moves that the recovery has lost are repeated."""
+
+
 @method(0x03D0)
 class ChooseStorageClass(Request[Done]):
     """Replace the storage class of a volume."""

@@ -79,6 +79,8 @@ The keys that begin with a byte outside ASCII:
 |                                 | up to which that history has only copied it         |
 | 0xd0                            | the pins of backups: see ``tables/recovery.py``     |
 | 0xd1 index of a pin, handle     | the length of a chunk that only this pin holds      |
+| 0xd2                            | departures and arrivals: see ``tables/recovery.py`` |
+| 0xd3                            | nothing: the recovery may have lost a move          |
 | 0xd4 session                    | SilentSession: see ``tables/silent_sessions.py``    |
 | 0xd5 session                    | the inodes that this silent session may have open   |
 | 0xd6 session                    | nothing: this live session ends with its lease      |
@@ -197,6 +199,8 @@ REWRITTEN = b"\xca"
 
 BACKUP_PINS = b"\xd0"
 BACKUP_CHUNK = b"\xd1"
+MOVED = b"\xd2"
+UNCONFIRMED = b"\xd3"
 
 SILENT = b"\xd4"
 SILENT_FILES = b"\xd5"

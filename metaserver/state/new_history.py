@@ -15,7 +15,7 @@ from msgspec.structs import replace
 
 from ...fs.codec import pack, unpack
 from ...fs.errors import Code, TideError
-from ...fs.ids import version_of
+from ...fs.ids import ROOT, version_of
 from ...fs.messages.access import Access
 from ...fs.messages.authority import Succession
 from ...fs.messages.base import Request
@@ -171,6 +171,8 @@ def begin_new_history(state: State, founding: Founding, progress: Callable[[], N
     for access in list(tables.accesses.all()):
         if access.token:  # the lost history may have used or withdrawn it
             _forget(tables, access)
+    can_move = any(volume.root != ROOT for volume in tables.volumes.all())
+    tables.volume_states.put_unconfirmed(are_unconfirmed=can_move)
     if founding.authority is not None:
         adopt_authority(tables, founding.authority)
     tables.put_totals()

@@ -6,13 +6,15 @@
 | FROZEN, PREPARED | all                        | BUSY          |
 | MOVED            | STALE_HANDLE               | STALE_HANDLE  |
 
-A volume in none of these states follows the rules of its role (`role_rules.py`).
+A volume in none of these states follows the rules of its role (`role_rules.py`). After a
+recovery, its changes get BUSY until it is known not to have moved.
 """
 
 from collections.abc import Iterable
 from typing import Any
 
 from ...fs.errors import Code, ErrorData, TideError
+from ...fs.ids import ROOT
 from ...fs.messages import leases, locks, meta, quotas, snapshots, tails, trash, volumes
 from ...fs.messages.base import Request
 from ...fs.messages.modlog import Reintegrate
@@ -69,8 +71,8 @@ _OF_ONE_INODE: dict[type[Request[Any]], str] = {
 class FrozenError(TideError):
     """A change must wait for the end of a move. The reply cache does not store this error."""
 
-    def __init__(self, name: str) -> None:
-        detail = f"volume {name} is moving to another cluster"
+    def __init__(self, name: str, reason: str = "is moving to another cluster") -> None:
+        detail = f"volume {name} {reason}"
         super().__init__(Code.BUSY, detail, data=ErrorData(is_frozen=True))
 
 
@@ -102,6 +104,8 @@ def is_writable(tables: Tables, inode: int, session: int) -> bool:
     """Whether the volume of an inode accepts the changes of a session."""
     if tables.volume_roles.restrict and not may_change(tables, volume_of(tables, inode), session):
         return False
+    if tables.volume_states.are_unconfirmed and _may_have_moved(tables, inode):
+        return False
     return state_at(tables, inode) is VolumeState.ACTIVE
 
 
@@ -110,6 +114,8 @@ def check_change(tables: Tables, request: Request[Any], session: int) -> None:
     if isinstance(request, snapshots.CreateSnapshot):  # a move copies a snapshot
         check_read(tables, request.directory, of_entries=True)
     for inode in _changed(request):
+        if tables.volume_states.are_unconfirmed:
+            _check_confirmed(tables, inode)
         if state_at(tables, inode) is not VolumeState.ACTIVE:
             is_removal = isinstance(request, meta.Unlink | meta.RemoveDirectory)
             if not (is_removal and tables.volumes.get(volume_of(tables, inode)).removed):
@@ -125,6 +131,22 @@ def check_batch(tables: Tables, batch: Reintegrate) -> None:
     for inode in (inode for change in batch.changes for inode in _changed(change.request)):
         if state_at(tables, inode) in SWITCHING:
             raise _refusal(tables, inode)
+        if tables.volume_states.are_unconfirmed:
+            _check_confirmed(tables, inode)
+
+
+def _may_have_moved(tables: Tables, inode: int) -> bool:
+    volume = volume_of(tables, inode)
+    return volume not in (0, ROOT) and not tables.volumes.get(volume).removed
+
+
+def _check_confirmed(tables: Tables, inode: int) -> None:
+    if _may_have_moved(tables, inode):
+        raise FrozenError(
+            tables.volumes.get(volume_of(tables, inode)).name,
+            "may have moved before the recovery, which only a chunkserver can tell: rejoin the"
+            " chunkservers, or run `tidefs backup accept`",
+        )
 
 
 def _changed(request: Request[Any]) -> Iterable[int]:

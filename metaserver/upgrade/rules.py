@@ -104,7 +104,7 @@ class Rules:
     presence_locks: bool = _since(7)
     """No lock confines the range locks of a file to one session."""
     unsaved_moves: bool = _since(7)
-    """It is not recorded that the last backup lacks a move."""
+    """It is not recorded which volumes have moved, nor that the last backup lacks a move."""
 
 
 @cache

@@ -117,9 +117,9 @@ class ReplayRecoveries(Recoveries):
         if self.rules.chunk_writers:
             super().superseded(handle, version)
 
-    def note_move(self, index: int) -> None:
+    def note_move(self, index: int, subject: int = 0) -> None:
         if self.rules.unsaved_moves:
-            super().note_move(index)
+            super().note_move(index, subject)
 
 
 class ReplaySessions(Sessions):

@@ -96,6 +96,7 @@ async def test_the_documented_access_table_matches_the_server(guarded, column):
     of_leader += [chunk.GetSyncedEnd(CHUNK, 1)]
     of_leader += [chunk.SetWriteFloor(5), chunk.FetchAhead(CHUNK, [], 1), chunk.ReadAll(0)]
     of_leader += [chunk.SetKeys(chunk.Keys([], [])), chunk.Echo(), chunk.SyncAllChunks()]
+    of_leader += [chunk.NoteMoves(())]
     of_leader += [chunk.NoteOrigin(CHUNK, chunk.Origin(1, 1)), chunk.GetOrigin(CHUNK)]
     stripe = parity.StripeSources(StripeShape(2, 1), [])
     of_leader += [parity.BuildParity(stripe, 2, 1, 1), parity.RebuildPart(stripe, 0, 1)]

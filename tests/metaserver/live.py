@@ -254,7 +254,7 @@ class FakeChunkserver:
             incoming.reply(chunk.ChunkEnd(self.chunks[request.handle].end))
             return
         else:
-            others = chunk.FetchAhead, chunk.SetWriteFloor, chunk.SyncAllChunks
+            others = chunk.FetchAhead, chunk.SetWriteFloor, chunk.SyncAllChunks, chunk.NoteMoves
             assert isinstance(request, others), request
         if type(request) in self.unheard:
             raise TideError(Code.DISCONNECTED, "told to be unheard")

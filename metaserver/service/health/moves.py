@@ -95,13 +95,27 @@ def check_unprotected(leader: Leader) -> Iterator[Alert]:
 
 
 def check_retained(leader: Leader) -> Iterator[Alert]:
-    """Report the copies that finished moves have left here."""
+    """Report the copies that finished moves have left here. One that a recovery has brought back
+    may be the only one, so no removal is advised until the recovery is accepted."""
     tables = leader.state.tables
+    last = tables.recoveries.last
+    repeated = tables.recoveries.repeated_moves() if last and last.is_held else ()
+    unexpected = {abs(subject): subject > 0 for subject in repeated}
     finished = (record for record in tables.volume_states.all() if record.coordinator is None)
     moved = (
         tables.volumes.get(record.root) for record in finished if record.state is VolumeState.MOVED
     )
-    if retained := [volume for volume in moved if not volume.removed]:
+    living = [volume for volume in moved if not volume.removed]
+    for volume in (volume for volume in living if volume.root in unexpected):
+        cause = f"volume {volume.name} has moved after the restored state, so this copy is"
+        if unexpected[volume.root]:
+            cause += " outdated"
+            remedy = "if its path is missing, run `tidefs volume link` with its new cluster"
+        else:
+            cause += " incomplete"
+            remedy = "run `tidefs volume reopen --writable` for the copy in its former cluster"
+        yield Alert("RETAINED_COPY", WARNING, cause, remedy)
+    if retained := [volume for volume in living if volume.root not in unexpected]:
         largest = max(retained, key=lambda volume: volume.stored_bytes)
         size = format_size(largest.stored_bytes)
         cause = f"volume {largest.name}, the retained copy of a moved volume, uses {size}"

@@ -31,9 +31,10 @@ from ...sessions.leases import NO_SESSION
 from ...state import move_protocol as protocol
 from ...state.entries import FollowMove, JoinMove
 from ...state.tables.referrals import StateRecord
-from ...state.volume_rules import FrozenError, moved_error, volume_of
+from ...state.volume_rules import SWITCHING, FrozenError, moved_error, volume_of
 from .coordinator import MoveCoordinator
 from .home_link import report_to
+from .lost_moves import LostMoves
 from .writers import WriterSearch
 
 RETRY_MS = 100
@@ -52,6 +53,7 @@ class MoveParticipant:
         coherence: Coherence,
         writers: WriterSearch,
         own: MoveCoordinator,
+        lost: LostMoves,
     ) -> None:
         self.troubles: dict[int, str] = {}
         """The volumes whose states are being reported, each with the last error, if any."""
@@ -62,6 +64,7 @@ class MoveParticipant:
         self._coherence = coherence
         self._writers = writers
         self._own = own
+        self._lost = lost
         self._draining: set[int] = set()
         """The volumes that are about to be frozen."""
         self._leaving: set[int] = set()
@@ -230,6 +233,8 @@ class MoveParticipant:
         state = record.state
         if not protocol.may_report(state, has_leases=True):
             await self._coherence.recall_volume(root)
+        if state not in SWITCHING:
+            await self._lost.announce()  # before the source's report lets the target accept writes
         phase = await self._report(root, coordinator, state)
         standing = protocol.after_answer(state, phase)
         if standing == (state, True):

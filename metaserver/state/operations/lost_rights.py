@@ -17,7 +17,7 @@ from .access import check_no_member, remove_machine
 from .people import put_with_machines
 from .registry import unconditional
 
-_INDEX_END = 1 << 62
+INDEX_END = 1 << 62
 """Above every log index. A later change can exceed each index below it."""
 
 
@@ -34,7 +34,7 @@ def lost_changes(tables: Tables, reported: Iterable[tuple[int, int]]) -> dict[in
     return {
         subject: index
         for subject, index in sorted(reported)
-        if known.get(subject, index) < index < _INDEX_END
+        if known.get(subject, index) < index < INDEX_END
     }
 
 

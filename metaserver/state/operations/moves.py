@@ -6,6 +6,7 @@ from msgspec.structs import replace
 
 from ....fs.codec import Buffer
 from ....fs.errors import Code, TideError
+from ....fs.ids import ROOT
 from ....fs.messages.base import Done, Message
 from ....fs.messages.locks import LockKind
 from ....fs.messages.referrals import (
@@ -22,13 +23,14 @@ from ....fs.replicated_limits import AUTHORITIES_MAX_BYTES, MOVES_MAX, VOLUME_NA
 from .. import keys
 from .. import move_protocol as protocol
 from ..effects import Context, MovesChanged
-from ..entries import FollowMove, JoinMove, NoteReport
+from ..entries import ConfirmVolumes, FollowMove, JoinMove, NoteReport, RepeatMove
 from ..tables.catalog import Tables
 from ..tables.referrals import StateRecord
 from ..tables.roles import RoleRecord
 from ..volume_rules import SWITCHING, FrozenError, volume_of
 from . import referrals, volumes
-from .registry import Perform, operation
+from .lost_rights import INDEX_END
+from .registry import Perform, operation, unconditional
 
 # --- the coordinator -----------------------------------------------------------------------------
 
@@ -219,11 +221,11 @@ def _enter(
     is_reopened = record.state is VolumeState.MOVED and standing.state is VolumeState.ACTIVE
     if record.state is VolumeState.FROZEN and standing.state is VolumeState.MOVED:
         _retain(tables, record, context)
-        tables.recoveries.note_move(context.log_index)
+        tables.recoveries.note_move(context.log_index, record.root)
     elif record.state is VolumeState.PREPARED and standing == (VolumeState.ACTIVE, True):
         _rename(tables, record.root, record.name)
         tables.volume_roles.clear(record.root)
-        tables.recoveries.note_move(context.log_index)
+        tables.recoveries.note_move(context.log_index, -record.root)
     elif is_reopened:
         # Old working directories and offline changes still name the inodes of this copy.
         tables.volume_roles.put(RoleRecord(record.root, Role.RETIRED))
@@ -278,3 +280,41 @@ def locks_in(tables: Tables, volume: int) -> list[tuple[int, int]]:
     held = (keys.lock_of(key) for key, _ in tables.kv.scan(keys.HELD))
     found = {(session, inode) for inode, kind, *_, session, _ in held if kind != LockKind.APPEND}
     return sorted(lock for lock in found if volume_of(tables, lock[1]) == volume)
+
+
+# --- after a recovery ----------------------------------------------------------------------------
+
+
+def is_lost(tables: Tables, subject: int, index: int) -> bool:
+    """Whether the state lacks a pair of ``NoteMoves``, and has its volume."""
+    root = abs(subject)
+    if not tables.recoveries.moves.get(subject, 0) < index < INDEX_END:
+        return False
+    is_volume = ROOT < root <= keys.NUMBER_MAX and tables.volumes.exists(root)
+    return is_volume and not tables.volumes.get(root).removed
+
+
+@unconditional(RepeatMove)
+def repeat_move(tables: Tables, request: RepeatMove, context: Context) -> None:
+    """Apply ``RepeatMove``. The copy of a volume that has left is outdated. That of one that has
+    arrived is incomplete, unless it is PREPARED, and then its home cluster decides."""
+    if not is_lost(tables, request.subject, request.index):
+        return
+    root = abs(request.subject)
+    state = tables.volume_states.of(root)
+    is_complete = state is VolumeState.PREPARED and request.subject < 0
+    is_repeated = not is_complete and state not in (VolumeState.MOVED, VolumeState.REFERRAL)
+    tables.recoveries.put_move(request.subject, request.index, is_repeated=is_repeated)
+    if is_repeated:
+        record = tables.volume_states.get(root)
+        if record is None or state is not VolumeState.FROZEN:  # else the home awaits its report
+            record = StateRecord(root, state, context.time_ns, name=tables.volumes.get(root).name)
+        _retain(tables, record, context)
+        tables.volume_states.put(replace(record, state=VolumeState.MOVED))
+        context.effects.append(MovesChanged())
+
+
+@unconditional(ConfirmVolumes)
+def confirm_volumes(tables: Tables, request: ConfirmVolumes, context: Context) -> None:
+    """Apply ``ConfirmVolumes``."""
+    tables.volume_states.put_unconfirmed(are_unconfirmed=False)

@@ -22,6 +22,7 @@ from ....fs.ids import version_of
 from ....fs.messages.base import Message
 from ....fs.messages.locations import ServerAddress
 from ....fs.messages.meta import Position
+from ....fs.replicated_limits import MOVED_MAX
 from .. import keys
 from ..kv import KeyValue
 from ..records import Totals
@@ -42,6 +43,11 @@ class RecoveryRecord(Message):
     is_held: bool
     fenced: list[ServerAddress]
     last_version: int = 0
+
+
+class _Moved(Message):
+    moves: tuple[tuple[int, int], ...] = ()
+    repeated: tuple[int, ...] = ()
 
 
 class Recoveries:
@@ -120,9 +126,32 @@ class Recoveries:
         """Whether a volume has moved since the last backup began."""
         return self._kv.get(keys.UNSAVED_MOVE) is not None
 
-    def note_move(self, index: int) -> None:
-        """Record that the entry ``index`` has changed the cluster that serves a volume."""
+    def note_move(self, index: int, subject: int = 0) -> None:
+        """Record that the entry ``index`` has changed the cluster that serves a volume.
+        ``subject``: as in ``NoteMoves``; 0: only the path has changed."""
         self._kv.put(keys.UNSAVED_MOVE, pack(index))
+        if subject:
+            self.put_move(subject, index, is_repeated=False)
+
+    @cached_property
+    def moves(self) -> dict[int, int]:
+        """The pairs of ``NoteMoves``."""
+        return dict(self._moved().moves)
+
+    def repeated_moves(self) -> tuple[int, ...]:
+        """The subjects of ``moves`` that are known only from the chunkservers."""
+        return self._moved().repeated
+
+    def put_move(self, subject: int, index: int, *, is_repeated: bool) -> None:
+        by_index = sorted((self.moves | {subject: index}).items(), key=lambda move: move[1])
+        self.moves = dict(by_index[-MOVED_MAX:])
+        repeated = [one for one in self.repeated_moves() if one != subject and one in self.moves]
+        record = _Moved(tuple(self.moves.items()), (*repeated, *[subject] * is_repeated))
+        self._kv.put(keys.MOVED, pack(record))
+
+    def _moved(self) -> _Moved:
+        packed = self._kv.get(keys.MOVED)
+        return _Moved() if packed is None else decode(_Moved, packed)
 
     def note_saved(self, index: int) -> None:
         """Record that a backup contains the entries before ``index``."""

@@ -31,8 +31,21 @@ class VolumeStates:
 
     @cached_property
     def any(self) -> bool:
-        """Whether there are records. If not, no request needs a check."""
-        return next(self.all(), None) is not None
+        """Whether requests need a check."""
+        return next(self.all(), None) is not None or self.are_unconfirmed
+
+    @cached_property
+    def are_unconfirmed(self) -> bool:
+        """From a recovery until the chunkservers have reported the moves that it has lost."""
+        return self._kv.get(keys.UNCONFIRMED) is not None
+
+    def put_unconfirmed(self, *, are_unconfirmed: bool) -> None:
+        if are_unconfirmed:
+            self._kv.put(keys.UNCONFIRMED, b"")
+        elif self.are_unconfirmed:
+            self._kv.delete(keys.UNCONFIRMED)
+        self.are_unconfirmed = are_unconfirmed
+        vars(self).pop("any", None)
 
     def get(self, root: int) -> StateRecord | None:
         is_possible = self.any and 0 < root <= keys.NUMBER_MAX

@@ -42,6 +42,7 @@ BETWEEN_SERVERS = {
     chunk.DigestChunk,
     chunk.SetKeys,
     chunk.SetWriteFloor,
+    chunk.NoteMoves,
     chunk.ReadAll,
     chunk.FetchAhead,
     chunk.GetBlockSums,

@@ -53,6 +53,7 @@ from tidefs.metaserver.state.entries import (
     PinChunks,
     RaiseNumbers,
     Reconnect,
+    RepeatMove,
     ReserveHandles,
 )
 from tidefs.metaserver.state.read_requests import READS
@@ -237,6 +238,7 @@ BUILDERS = {
     JoinMove: st.just(FREEZE),
     NoteReport: st.sampled_from(VOTES),
     FollowMove: st.just(LEAVE),
+    RepeatMove: st.builds(RepeatMove, st.sampled_from([VOLUME, -VOLUME, 1, 4]), st.just(99)),
     RaiseNumbers: st.just(RaiseNumbers(1, 1)),
 }
 

@@ -72,6 +72,7 @@ WITH_EVENTS = {
     "LinkVolume",
     "NoteReport",
     "FollowMove",
+    "RepeatMove",
     *(kind.__name__ for kind in SUBJECTS),
 }
 WITHOUT_EVENTS = {
@@ -155,6 +156,7 @@ WITHOUT_EVENTS = {
     "SecureCluster",
     "UseToken",
     "RepeatRevocations",
+    "ConfirmVolumes",
     "RecordKey",
     "BeginReplacement",
     "AdvanceReplacement",

@@ -38,6 +38,7 @@ def test_replicated_limits_do_not_change():
         "FILE_MAX_BYTES": 1 << 53,
         "VOLUME_NAME_MAX": 64,
         "VOLUMES_MAX": 1_000,
+        "MOVED_MAX": 4_000,
         "SNAPSHOTS_MAX": 1_000,
         "INDEXED_SNAPSHOTS_MAX": 16_000,
         "VERSIONS_AT_ONCE": 250,
