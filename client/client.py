@@ -425,6 +425,7 @@ def assemble(
         meta.clock,
         mode,
         tasks,
+        randomness=ports.randomness,
         timeout_ms=options.timeout_ms,
         cache_bytes=CACHE_BYTES if mode.session_semantics else options.cache_bytes or CACHE_BYTES,
         host=identity.host,

@@ -4,9 +4,8 @@ FastCDC derives boundaries from the content, not from offsets. After an insertio
 around it differ. Clients and chunkservers must find the same boundaries, so the sizes below are
 part of the protocol; a disagreement costs matches, never correctness.
 
-A fingerprint is XXH3-128 with a seed that the client chooses for each transfer. Segments with equal
-fingerprints are taken to be equal. XXH3 is not a cryptographic hash: see
-docs/spec/access-control.md.
+A fingerprint is XXH3-128 with a random seed for each transfer. Segments with equal fingerprints are
+taken to be equal. XXH3 is not a cryptographic hash: see docs/spec/access-control.md.
 """
 
 import struct

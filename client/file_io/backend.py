@@ -11,6 +11,7 @@ from ...fs.errors import Code, TideError
 from ...fs.limits import CHUNK_BYTES, LAYOUT_CHUNKS_MAX
 from ...fs.messages.meta import Extents, GetExtents, GetLayout, Layout
 from ...fs.ports.clock import Clock
+from ...fs.ports.randomness import Randomness
 from ...fs.round_trip import FIRST_CALL_ROUND_TRIPS
 from ..modlog.log import WriteBackLog
 from ..modlog.tails import Tails
@@ -36,6 +37,7 @@ class Backend(NamedTuple):
     meta: MetaServers
     chunks: ChunkClient
     clock: Clock
+    randomness: Randomness
     nursery: trio.Nursery
     absorb: Absorb
     timeout_ms: int | None

@@ -11,6 +11,7 @@ import trio
 
 from ...fs.limits import CACHE_BYTES
 from ...fs.ports.clock import Clock
+from ...fs.ports.randomness import Randomness
 from ..cache.atimes import AtimeUpdates
 from ..cache.claim_rule import ClaimRule
 from ..feed.closes import CloseReports, FeedLink
@@ -80,6 +81,7 @@ class Environment(NamedTuple):
     feed: FeedLink | None
     """Where closed files are reported for change feeds; None: they are not."""
     salvage: Salvage
+    randomness: Randomness
     timeout_ms: int | None = None
     """The timeout of a soft mount; None: a hard mount."""
     cache_bytes: int = CACHE_BYTES
@@ -236,6 +238,7 @@ class Core:
             self.meta,
             environment.chunks,
             clock,
+            environment.randomness,
             nursery,
             self.metadata.absorb,
             environment.timeout_ms,

@@ -78,7 +78,7 @@ class CatchUp:
         not change meanwhile."""
         size = file.server_size
         container.resize(min(size, container.size))
-        seed = self._backend.clock.wall_ns() % SEED_END
+        seed = self._backend.randomness.below(SEED_END)
         segments = await self._describe(file, container, size, seed)
         if segments is None:
             is_large = size > SPARSE_MIN_BYTES

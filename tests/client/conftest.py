@@ -597,6 +597,7 @@ def show_parts(vfs):
 def vfs_on(meta, chunks, clock, mode, nursery, containers=None, *, local=None, **options):
     """A vfs without status reports or a change feed."""
     options.setdefault("salvage", NoSalvage())
+    options.setdefault("randomness", SimulatedRandomness("vfs"))
     emulation = NoEmulation()
     if local is not None:
         publishes, timeout_ms = options.get("fsync_publishes", True), options.get("timeout_ms")

@@ -139,7 +139,7 @@ async def starts_alike(
 ) -> bool:
     """Whether the first ``length`` bytes of two files have the same fingerprints. The data of the
     remote file must be in chunks."""
-    seed = backend.clock.wall_ns() % SEED_END
+    seed = backend.randomness.below(SEED_END)
     holes = IntervalSet(container.data.within(0, length))
     prefix = RemoteFile(backend, length, remote.version, list(remote.chunks.values()))
     for start, end, theirs in await prefix.segments(seed):

@@ -80,7 +80,7 @@ class DeltaReceiver:
     async def _copy(
         self, remote: RemoteFile, basis: ContainerFile, container: Container, remaining: IntervalSet
     ) -> None:
-        seed = self._backend.clock.wall_ns() % SEED_END
+        seed = self._backend.randomness.below(SEED_END)
         found, zeros = await compare(remote, basis, seed)
         for start, end in zeros:
             remaining.remove(start, end)

@@ -93,7 +93,7 @@ class DeltaSender:
             raise TideError(Code.NOT_SUPPORTED, "the basis has no chunks")
         chunks = self._backend.chunks
         remaining = IntervalSet(container.data)
-        plan = _Plan(basis, self._backend.clock.wall_ns() % SEED_END, {}, IntervalSet())
+        plan = _Plan(basis, self._backend.randomness.below(SEED_END), {}, IntervalSet())
         for first, last in basis.chunk_ranges:
             ranges = container.data.within(first, last) if has_basis else [(first, last)]
             if matches := [Match(start, end, start) for start, end in ranges]:
@@ -119,7 +119,7 @@ class DeltaSender:
         candidates = ([first] if first else []) + await self._bases.on_servers(container)
         if not candidates:
             return None
-        seed = self._backend.clock.wall_ns() % SEED_END
+        seed = self._backend.randomness.below(SEED_END)
         await container.file.verify()
         with container.file.held(), ContainerFile(container) as local:
             basis = await self._choose(local, candidates)

@@ -9,6 +9,7 @@ from contextlib import asynccontextmanager
 import pytest
 import trio
 from tidefs.chunkserver import requests
+from tidefs.client.servers.chunks.reader import ChunkReader
 from tidefs.client.servers.future import settled
 from tidefs.client.vfs.interface import NewAttributes
 from tidefs.client.wholefile.delta import receive, send
@@ -19,6 +20,7 @@ from tidefs.fs.messages.chunk import AssembleChunk, GetChunkRanges, GetFingerpri
 
 from ..harness.checkers.disconnection import all_conflicts, all_sent, met_servers
 from ..harness.network import SimulatedStream
+from ..harness.ports import SimulatedRandomness
 from ..harness.stage import Stage, play
 from ..harness.user import User
 
@@ -122,6 +124,32 @@ def test_a_save_transfers_what_changed(save: Save, mode: str, traffic: Counter[s
         assert traffic["to reader"] < FEW_BYTES
         for count in (saved(writer)["upload"], saved(reader)["fetch"]):
             assert len(OLD) - FEW_BYTES < count < len(OLD)
+
+    play(scene)
+
+
+def test_the_seeds_of_fingerprints_are_random(monkeypatch: pytest.MonkeyPatch) -> None:
+    drawn: list[int] = []
+    used: set[int] = set()
+    below, query = SimulatedRandomness.below, ChunkReader.fingerprints
+
+    def drawing(randomness: SimulatedRandomness, limit: int) -> int:
+        drawn.append(below(randomness, limit))
+        return drawn[-1]
+
+    def querying(reader, location, offset, length, seed):
+        used.add(seed)
+        return query(reader, location, offset, length, seed)
+
+    monkeypatch.setattr(SimulatedRandomness, "below", drawing)
+    monkeypatch.setattr(ChunkReader, "fingerprints", querying)
+
+    async def scene(stage: Stage) -> None:
+        writer, reader = await mounts(stage)
+        await by_rename(writer, INSERTED)
+        assert same(await read(reader), INSERTED)
+        assert len(used) == 2, "one for the upload, and one for the fetch"
+        assert used <= {*drawn}
 
     play(scene)
 
