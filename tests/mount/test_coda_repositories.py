@@ -139,6 +139,25 @@ def test_a_repository_stays_usable(sites, stage, tool):
     assert_usable(tool, laptop / "both", ["base", "laptop", "office"])
 
 
+@pytest.mark.parametrize(
+    ("tool", "unstage", "cache"),
+    [(Git, "git rm -q --cached base", "index"), (Mercurial, "hg forget base", "dirstate")],
+    ids=["git", "hg"],
+)
+def test_the_trash_has_what_an_offline_commit_has_unstaged(sites, stage, tool, unstage, cache):
+    require(programs=[tool.program])
+    begin(tool, office := sites.office / "r", stage)
+    sites.leave()
+    commit(tool, sites.laptop / "r", "laptop")
+    shell(office, unstage)
+    staged = (path := office / tool.control / cache).read_bytes()
+    assert sites.come_back() == []
+    assert path.read_bytes() != staged
+    (replaced,) = sorted((sites.office / ".trash").glob(f"*/r/{tool.control}/{cache}"))[-1:]
+    assert replaced.read_bytes() == staged
+    assert str(replaced) in sites.cluster.call("trash", "list", path).stdout
+
+
 def test_a_resolution_deletes_no_work_that_the_recipe_has_missed(sites, stage):
     require(programs=["git"])
     laptop, office = sites.laptop / "r", sites.office / "r"

@@ -1,6 +1,7 @@
 """The rule for the caches of a repository in which other clients have changed nothing else.
 
 The local caches describe the local commits, so they replace the remote ones without a conflict.
+Those are unlinked, never overwritten, so the trash has what another client has staged in them.
 """
 
 from collections.abc import Mapping

@@ -9,6 +9,7 @@ Before its offline changes are sent, it is compared with the servers:
 | both | the local version becomes a conflict copy (`repository_fork.py`) |
 """
 
+import logging
 from collections import Counter
 from collections.abc import Iterable, Iterator
 from itertools import count
@@ -26,10 +27,13 @@ from ..planner.plan import Plan, Setting
 from ..planner.units import Item, LocalState
 from ..resolution.digests import read_repository
 from ..tree.records import FIRST_LOCAL_INODE, EntryKey
+from ..tree.tree import path_of
 from .channel import Ledger
 from .queries import Listings, Queries, ignoring_refusal
 from .repository_comparison import LocalRepository, RemoteChanges
 from .repository_fork import Destination, Separation
+
+log = logging.getLogger(__name__)
 
 REPEATS_MAX = 3
 """How often a conflict in a plan causes another comparison, before the rules for files apply."""
@@ -137,6 +141,7 @@ class Repositories:
                     continue
                 if not theirs.has_changed_data:
                     self._setting.rewritten_caches[top.top] = theirs.caches
+                    self._warn_of_replaced(ours, theirs)
                     return
             self._setting.rewritten_caches.pop(top.top, None)
             forks = ours.has_changed_data
@@ -156,6 +161,17 @@ class Repositories:
             else:
                 separation.drop_caches()
             return
+
+    def _warn_of_replaced(self, ours: LocalRepository, theirs: RemoteChanges) -> None:
+        """A cache may be the only record of staged changes, which look like a refresh."""
+        renamed = ours.logged_entries(Role.CACHE)
+        for entry, cache in theirs.caches.items():
+            if cache.theirs is not None and (entry in renamed or self._log.stores(cache.inode)):
+                log.warning(
+                    "%s: the local version replaces one that another client has written. If that"
+                    " has staged changes, `tidefs trash list` finds it",
+                    path_of(self._tree, entry),
+                )
 
     def _remote_changes(self, ours: LocalRepository, listings: Listings) -> RemoteChanges:
         is_current = self._revalidation.has_remote_data

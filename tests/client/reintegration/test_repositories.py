@@ -1,13 +1,14 @@
 """The control directory of a repository ends as the version of one side, or as two whole ones."""
 
 import itertools
+import os
 
 import pytest
 import trio
 from tidefs.client.coda.disconnected.connectivity import Order
 from tidefs.client.coda.disconnected.phases import ConnectionPhase, State
 from tidefs.client.coda.reintegration.repositories import Repositories
-from tidefs.fs.messages.meta import Lookup, ReadDirectory
+from tidefs.fs.messages.meta import GetAttributes, Lookup, ReadDirectory
 from tidefs.tests.client.reintegration.conftest import TIMEOUT_S, set_quota
 from tidefs.tests.client.reintegration.interference import LARGE, Calls
 from tidefs.tests.client.reintegration.merge_table import play
@@ -107,6 +108,23 @@ async def test_the_caches_go_with_the_commit(autojump_clock, two, ours, theirs):
             local = {path: data for path, data in {**local, name: remote.get(name)}.items()}
             local = {path: data for path, data in local.items() if data or path != name}
         await assert_merged(anna, bert, local)
+
+
+@pytest.mark.parametrize("ours", REWRITES)
+@pytest.mark.parametrize("theirs", ["saved", "in place"])
+async def test_a_replaced_cache_is_reported_and_not_overwritten(
+    autojump_clock, two, caplog, ours, theirs
+):
+    async with two() as (anna, bert):
+        edits = [*REWRITES[ours]("anna"), ("put", f"{GIT}/refs/main", b"next")]
+        await diverge(anna, bert, edits, REWRITES[theirs]("bert"))
+        staged = await bert.user.open((b"r", b".git", b"index"), os.O_RDONLY)
+        before = await bert.look(f"{GIT}/index")
+        await anna.come_back()
+        after = (await bert.servers.call(GetAttributes(before.inode))).attributes
+        assert after.data_version == before.data_version
+        assert (f"{GIT}/index: the local version replaces" in caplog.text) == (ours != "created")
+        await staged.close()
 
 
 @pytest.mark.parametrize("ours", REWRITES)
