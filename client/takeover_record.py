@@ -368,6 +368,7 @@ class ModeRecord(Struct):
     """0: the lowest that is free."""
     cluster: str = ""
     """The id of a member cluster. Such a mode may have no client."""
+    foreign_pages: dict[int, Ranges] = {}
 
 
 class RootRecord(Struct):

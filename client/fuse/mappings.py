@@ -159,6 +159,13 @@ class Mappings:
         """Whether `paged_reads.py` serves the reads of a handle."""
         return self.through_pages and handle in self._handles
 
+    def handles_beside(self, handle: int) -> list[int]:
+        """The tracked handles of the same file, including this one."""
+        inode, _ = self._handles.get(handle, (0, 0))
+        if not inode or self.files[inode].openings == 1:
+            return [handle]
+        return [other for other, (of, _) in self._handles.items() if of == inode]
+
     # --- tracking open files
 
     def opened(self, inode: int, opened: OpenedFile, flags: int, thread: int) -> OpenedFile:

@@ -195,6 +195,10 @@ class Passthrough:
             return None
         return next(iter(use.handles), None)
 
+    def share_node(self, handle: int, other: int) -> bool:
+        """Whether two open files have the same page cache."""
+        return self._handles.get(handle) == self._handles.get(other)
+
     def _close_backing(self, backing: BackingFile) -> None:
         number = self._unused.pop(backing, None)
         if number is not None:

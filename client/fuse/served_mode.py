@@ -13,6 +13,7 @@ from ..takeover_record import ModeRecord
 from ..vfs.interface import FileSystem, Known, TimedCaches
 from .callers import Callers
 from .dispatch import Dispatcher, Table
+from .foreign_pages import ForeignPages
 from .invalidation import KernelCoherence
 from .mappings import Mappings
 from .moved_directories import MovedDirectories
@@ -110,6 +111,7 @@ class ServedMode:
         self.numbering = caches.numbering = numbering
         self.passthrough = passthrough
         self.mappings = Mappings(caches)
+        self.foreign_pages = ForeignPages(vfs, self.mappings, passthrough)
         self.openers = Openers()
         self.timed: TimedCaches | None = None
         self._pruner = Pruner(caches, dispatcher)
@@ -146,6 +148,7 @@ class ServedMode:
     def use_page_cache(self) -> None:
         """Adapt to a kernel that cannot map a file that is open for direct I/O."""
         self.mappings.through_pages = True
+        self.foreign_pages.are_possible = self.session_semantics
         if self.coherence is not None:
             self.coherence.uncached = self.mappings.files
 
@@ -219,6 +222,7 @@ class ServedMode:
             [] if self.timed is None else self.timed.export(),
             self.number,
             "" if self.member is None else self.member.cluster,
+            self.foreign_pages.export(),
         )
 
     def inherit(self, mode: ModeRecord, by_number: Mapping[int, ServedMode]) -> None:
@@ -226,6 +230,7 @@ class ServedMode:
         if self.coherence is not None and mode.coherence is not None:
             self.coherence.inherit(mode.coherence)
         self.mappings.inherit(mode.mappings)
+        self.foreign_pages.inherit(mode.foreign_pages)
         if self.timed is not None:
             self.timed.add(mode.timed)
         for handle, (inode, thread) in mode.openers.items():

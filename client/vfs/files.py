@@ -228,6 +228,22 @@ class FileOperations:
             return self._when_session_confirmed(lambda: self.begin_read(handle))
         return self._io.begin_read(opened)
 
+    def copy_of(self, handle: int) -> object:
+        return self._open_files.handles.get(handle).local_copy()
+
+    def refuse_store(self, handle: int) -> TideError:
+        """The kernel reports a failed write-back only to the first close(2) of the inode, which may
+        be that of a reader."""
+        file = self._open_files.handles.get(handle).file
+        cause = (
+            f"inode {file.inode}: a store to a mapping is refused, because its page has data of"
+            " another open version, which can happen before Linux 6.6. Lock the file"
+        )
+        log.warning("%s", cause)
+        error = TideError(Code.STALE_HANDLE, cause)
+        file.report_loss(error)
+        return error
+
     def read(self, handle: int, offset: int, length: int) -> MaybeAwaitable[Buffer]:
         opened = self._open_files.usable(handle)
         file = opened.file

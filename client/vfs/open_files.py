@@ -117,6 +117,10 @@ class OpenFile:
         if self.paged:
             self.file.paged -= 1
 
+    def local_copy(self) -> object:
+        """See ``FileSystem.copy_of``."""
+        return None
+
     def written_by(self, owner: int | None) -> None:
         """Record the writing process. This matters only in modes where a close publishes."""
 

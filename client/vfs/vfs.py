@@ -95,6 +95,8 @@ class Vfs:
         self.write = files.write
         self.fsync = files.fsync
         self.begin_read = files.begin_read
+        self.copy_of = files.copy_of
+        self.refuse_store = files.refuse_store
         self.before_flush = files.before_flush
         self.flush = files.flush
         self.flush_unreported = files.flush_unreported

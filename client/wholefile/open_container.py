@@ -22,6 +22,7 @@ class OpenContainer(OpenFile):
         "attributes",
         "copy",
         "emptied",
+        "has_foreign_pages",
         "has_locked",
         "is_appender",
         "is_paged",
@@ -53,6 +54,8 @@ class OpenContainer(OpenFile):
         self.is_passthrough = False
         self.is_paged = False
         """Whether its read(2) uses the page cache, as before Linux 6.6."""
+        self.has_foreign_pages = False
+        """Whether a read(2) of another version has used the page cache since its last lock."""
         self.has_locked = False
         """Whether a lock has given it the newest version, which its mappings must then show."""
         self.is_appender = False
@@ -77,6 +80,9 @@ class OpenContainer(OpenFile):
 
     def descriptor(self) -> int | None:
         return self.container.descriptor()
+
+    def local_copy(self) -> Container | None:
+        return self.copy
 
     def written_by(self, owner: int | None) -> None:
         self.writers.add(owner)

@@ -248,7 +248,12 @@ class WholeFiles:
         self._containers.leave(newest)
         opened.has_locked = True
         # The kernel's size and pages can be those of an earlier version.
-        if before is not newest or self._containers.is_old_open(newest.inode, newest.version):
+        is_mixed, opened.has_foreign_pages = opened.has_foreign_pages, False
+        if (
+            before is not newest
+            or is_mixed
+            or self._containers.is_old_open(newest.inode, newest.version)
+        ):
             await self._kernel.invalidate_inode(opened.file.inode)
 
     async def _renew(self, file: File, old: Container, newest: Container) -> None:

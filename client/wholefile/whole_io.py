@@ -84,8 +84,10 @@ class WholeIo:
         if container.has_own_node or container.openings >= opened.file.openings:
             return
         for other in filter(has_copy, self._handles.all()):
-            is_holder = other.has_locked and other.file is opened.file
-            if is_holder and other.container.version > container.version:
+            if other.file is not opened.file or other.container is container:
+                continue
+            other.has_foreign_pages = True
+            if other.has_locked and other.container.version > container.version:
                 cause = (
                     f"inode {container.inode}: before Linux 6.6, an older version cannot be read"
                     " beside a newer one that was locked. Open the file again, or lock it"

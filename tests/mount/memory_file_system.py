@@ -233,6 +233,12 @@ class MemoryFileSystem:
         node.links = 0
         return self.entry(node), self.open(node.inode, flags)
 
+    def copy_of(self, handle: int) -> None:
+        return None
+
+    def refuse_store(self, handle: int) -> TideError:
+        raise AssertionError("a file has only one version")
+
     def begin_read(self, handle: int) -> PagedRead:
         return PagedRead(self.known(self.handles[handle]))
 

@@ -4,6 +4,7 @@ import errno
 import fcntl
 import mmap
 import os
+from contextlib import suppress
 
 import pytest
 from tidefs.client.fuse.protocol.opcodes import InitFlag
@@ -120,6 +121,66 @@ def test_an_older_reader_puts_no_pages_into_a_lock_holders_mapping(standing, ope
             assert there.read_bytes() == b"!" + new[1:]
             fcntl.flock(reader, fcntl.LOCK_SH)
             assert os.pread(reader.fileno(), 100_000, 0) == b"!" + new[1:]
+
+
+@pytest.mark.parametrize("mode", ["afs", "coda"])
+@pytest.mark.parametrize("call", ["read", "write"])
+@pytest.mark.parametrize("mapped", ["newer", "older"])
+def test_a_store_publishes_no_data_of_another_version(standing, mode, call, mapped):
+    here, there = (one / f"{call}-{mapped}" for one in standing.pair("--mode", mode))
+    page = mmap.PAGESIZE
+    there.write_bytes(b"o" * 2 * page)
+    older = os.open(here, os.O_RDWR)
+    there.write_bytes(b"n" * 2 * page)
+    newer = os.open(here, os.O_RDWR)
+    own, other, data = (newer, older, b"n") if mapped == "newer" else (older, newer, b"o")
+    with mmap.mmap(own, 0) as mapping:
+        if call == "read":
+            assert data not in os.pread(other, page, 0)
+        else:
+            os.pwrite(other, b"w" * page, 0)
+        mapping[:1] = b"!"
+        with pytest.raises(OSError, match=f"{errno.EIO}|{errno.ESTALE}"):
+            mapping.flush()
+        for end in (os.fsync, os.close):  # every descriptor gets the error
+            with suppress(OSError):
+                end(other)
+        with suppress(OSError):
+            os.fsync(own)
+        assert b"!" not in there.read_bytes()
+        assert os.pread(own, 2 * page, 0) == data * 2 * page
+        mapping[:1] = b"!"
+        mapping.flush()
+    os.close(own)
+    assert there.read_bytes() == b"!" + data * (2 * page - 1)
+
+
+@pytest.mark.parametrize("access", ["rb", "r+b"])
+def test_an_older_version_is_read_beside_a_writer(standing, access):
+    here, there = (one / "file" for one in standing.pair("--mode", "afs"))
+    there.write_bytes(old := b"o" * 20_000)
+    with here.open(access, 0) as reader:
+        there.write_bytes(b"n" * 20_000)
+        with here.open("w+b", 0) as replacer:
+            for _ in range(2):
+                assert os.pread(reader.fileno(), 100_000, 0) == old
+                replacer.write(b"w" * 5_000)
+    assert there.read_bytes() == b"w" * 10_000
+
+
+def test_a_lock_drops_the_pages_that_a_closed_reader_has_left(standing):
+    here, there = (one / "file" for one in standing.pair("--mode", "afs"))
+    there.write_bytes(b"old")
+    with here.open("r+b", 0) as reader:
+        there.write_bytes(b"new")
+        holder = here.open("r+b", 0)
+        assert reader.read() == b"old"
+    with holder:
+        fcntl.flock(holder, fcntl.LOCK_EX)
+        with mmap.mmap(holder.fileno(), 0) as mapping:
+            mapping[:1] = b"!"
+            mapping.flush()
+    assert there.read_bytes() == b"!ew"
 
 
 def test_a_read_mixes_no_two_writes(mounts):  # noqa: F811

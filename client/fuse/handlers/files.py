@@ -41,6 +41,7 @@ class FileHandlers:
         self._records = None if coherence is None else coherence.records
         """These three exist if the pages of open files follow all writes."""
         self._mappings = served.mappings
+        self._foreign_pages = served.foreign_pages
         self._openers = served.openers
         self._owners = served.owners
         self._passthrough = served.passthrough
@@ -147,6 +148,8 @@ class FileHandlers:
             if self._records is not None:
                 self._records[inode].has_pages = True
             if inode in self._mappings.files:
+                if self._foreign_pages.are_possible:
+                    self._foreign_pages.read(handle, offset, offset + length)
                 found = self._mappings.read_pages(inode, self._vfs.read, handle, offset, length)
             else:
                 found = self._vfs.read(handle, offset, length)
@@ -163,6 +166,8 @@ class FileHandlers:
         if self._records is not None and not arguments[3] & o.WRITE_CACHE:
             self._records[inode].resizer = header[PID]  # ``may_extend``, inlined
         if inode in self._mappings.files:
+            if self._foreign_pages.are_possible and not arguments[3] & o.WRITE_LOCKOWNER:
+                self._check_pages(arguments)
             written = self._mappings.write(inode, self._write, arguments)
         else:
             written = self._write(arguments)
@@ -171,6 +176,13 @@ class FileHandlers:
         if type(written) is int and inode not in self._pages.dropping:
             return written
         return after(written, self._pages.written, inode)
+
+    def _check_pages(self, arguments: Arguments) -> None:
+        handle, start, _, flags, *_, data = arguments
+        if flags & o.WRITE_CACHE:
+            self._foreign_pages.check_write_back(handle, start, start + len(data))
+        else:
+            self._foreign_pages.write(handle, start, start + len(data))
 
     def _write(self, arguments: Arguments) -> MaybeAwaitable[int]:
         handle, offset, _, flags, owner, open_flags, data = arguments
@@ -242,6 +254,8 @@ class FileHandlers:
             self._postponed.settle_opens()
         if self._mappings.files:
             self._mappings.released(handle)
+            if self._foreign_pages.are_possible:
+                self._foreign_pages.released(handle)
         if self._passthrough is not None:
             self._passthrough.released(handle)
         return self._vfs.release(handle, owner if flags & o.RELEASE_FLOCK_UNLOCK else None)
