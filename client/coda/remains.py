@@ -16,9 +16,17 @@ from ..cache_format import CopyId
 from ..journal.directory import JournalFiles, all_journals
 from ..journal.reader import JournalContents, load
 from ..modlog.log import SentBatch
-from ..wholefile.checksums import SPARSE, checksum_of_all
+from ..wholefile.checksums import SPARSE, Seal, checksum_of_all
 from ..wholefile.container import Container, copy_into, sum_of
-from ..wholefile.container_files import DIRECTORY, KEPT, OPEN, is_local_only, parts_of, path_of
+from ..wholefile.container_files import (
+    DIRECTORY,
+    KEPT,
+    OPEN,
+    is_local_only,
+    parts_of,
+    path_of,
+    seal_path,
+)
 from ..wholefile.store import Containers, new_containers
 from .disconnected.doubts import left_uploads
 from .disconnected.emulator import Emulator
@@ -42,7 +50,12 @@ def protect_uploads(disk: Disk, local: Local) -> None:
         path = upload.path
         if upload.origin and path and not path.startswith((KEPT, OPEN)) and disk.exists(path):
             number = int(path.rpartition(".")[2], 16)
-            disk.rename(path, path_of(f"{OPEN}.", (inode, upload.origin.data_version, number)))
+            kept = path_of(f"{OPEN}.", (inode, upload.origin.data_version, number))
+            if upload.checksum:
+                seal = Seal(upload.size, int(upload.checksum, 16))
+                with suppress(TideError):  # the data then counts as unverified
+                    disk.open(seal_path(kept, seal), create=True).close()
+            disk.rename(path, kept)
 
 
 async def log_changes_in_flight(

@@ -7,8 +7,8 @@ A process crash leaves both intact. After a machine crash, either may lack its l
   never has a later change without an earlier one.
 - ``open_cache`` selects the containers that the log refers to, adopts files that were being written
   when the process was killed, and quarantines data that belongs to lost changes. After a power
-  loss, a file that was written without a sync may contain any part of the writes. Such a file never
-  replaces one on the servers, unless its seal matches (`client/wholefile/seals.py`).
+  loss, a file that was written without a sync may contain any part of the writes. No file replaces
+  one on the servers unless a seal matches all of it (`client/wholefile/seals.py`).
 - ``verify`` checks for damage before anything is sent to the servers.
 """
 
@@ -31,7 +31,7 @@ from ..wholefile.directories import set_unreadable_aside
 from ..wholefile.idle import AllOrNone, Hoarded
 from ..wholefile.offline_work import NamedCopies
 from ..wholefile.opening import cluster_of, open_containers, versions_in
-from ..wholefile.seals import begins_with
+from ..wholefile.seals import begins_with, is_sealed, matches_running_seal
 from ..wholefile.store import HOARD_MARK, Containers, new_containers
 from . import remains
 from .disconnected.conflicts import Conflict, Kind
@@ -312,15 +312,16 @@ class Leftovers:
         return kept
 
     async def _examine(self, container: Container) -> None:
-        """Accept the data of a changed container if its seal matches. Without a reboot, its
-        descriptor vouches for unsealed data, as it did for the earlier mount."""
+        """Accept the data of a changed container if a seal covers all of it, and matches."""
         is_intact = await begins_with(container, container.seal)
         if self._is_same_boot and container.seal is not None and not is_intact:
             container.file.lose(
                 TideError(Code.CORRUPT, f"the checksum of {container.path} is wrong")
             )
             raise container.file.error()
-        if is_intact or self._is_same_boot:
+        if (is_intact and is_sealed(container)) or await matches_running_seal(
+            container, is_same_boot=self._is_same_boot
+        ):
             self._index.accepted.add(container)
 
     def _has_lost_record(self, container: Container) -> bool:
@@ -352,12 +353,13 @@ class Leftovers:
         return True
 
     def _doubt_of(self, container: Container) -> Doubt | None:
-        """The requests in flight for a container."""
+        """The requests in flight for a container. Unverified data may not be what was sent."""
         if not container.changed:
             return None
         kv = self._tree.kv
+        has_upload = self._is_same_boot and container in self._index.accepted
         return left_in_flight(
-            kv, container.inode, container.version, container.size, is_same_boot=self._is_same_boot
+            kv, container.inode, container.version, container.size, has_upload=has_upload
         )
 
     def _sent_as(self, container: Container) -> int:
@@ -403,7 +405,7 @@ class Leftovers:
         is_verified = container in self._index.accepted
         if not container.changed:
             named = Seal(container.version_size, container.checksum)
-            is_verified = await begins_with(container, named)
+            is_verified = container.size == named.size and await begins_with(container, named)
         inode = container.inode
         version = container.version
         size = container.size

@@ -10,14 +10,18 @@ from .container import Container, inherited_container
 from .container_files import (
     DIRECTORY,
     NEW,
+    RUNNING_SEAL,
     SEAL,
     copy_named,
     is_local_only,
     parts_of,
-    seal_path,
+    running_seals_among,
+    seal_paths,
     seals_among,
 )
 from .store import HOARD_MARK, Containers
+
+_SEALS = SEAL, RUNNING_SEAL
 
 
 def find_all(cache: Containers) -> None:
@@ -25,7 +29,7 @@ def find_all(cache: Containers) -> None:
     index = cache.index
     paths = [f"{DIRECTORY}/{name}" for name in cache.disk.names(DIRECTORY)]
     for path in paths:
-        if path.startswith(SEAL) or (path == HOARD_MARK and cache.offline is not None):
+        if path.startswith(_SEALS) or (path == HOARD_MARK and cache.offline is not None):
             continue
         container = cache.files.load(cache.space, path)
         if container is None:
@@ -60,14 +64,22 @@ def _take_seals(cache: Containers, paths: list[str]) -> None:
     seals = seals_among(paths)
     for container in cache.index.left:
         container.seal = seals.get(parts_of(container.path)[-1])
+    _take_running_seals(cache.index.left, paths)
     used = _seal_paths(cache.index.left)
     for path in paths:
-        if path.startswith(SEAL) and path not in used:
+        if path.startswith(_SEALS) and path not in used:
             cache.files.remove(path)
 
 
+def _take_running_seals(containers: Iterable[Container], paths: list[str]) -> None:
+    seals = running_seals_among(paths)
+    for container in containers:
+        if container.kept:
+            container.running_seal = seals.get(parts_of(container.path)[-1])
+
+
 def _seal_paths(containers: Iterable[Container]) -> set[str]:
-    return {seal_path(container.path, container.seal) for container in containers if container.seal}
+    return {path for container in containers for path in seal_paths(container, container.path)}
 
 
 def export(cache: Containers, in_use: Iterable[Container]) -> StoreRecord:
@@ -150,9 +162,10 @@ def take_directory(cache: Containers) -> None:
     """After the commit of a takeover, clean up after the predecessor's background tasks."""
     index = cache.index
     listed = index.by_path()
+    paths = [f"{DIRECTORY}/{name}" for name in cache.disk.names(DIRECTORY)]
+    _take_running_seals(listed.values(), paths)
     marks = {HOARD_MARK, *_seal_paths(listed.values())}
-    for name in cache.disk.names(DIRECTORY):
-        path = f"{DIRECTORY}/{name}"
+    for path in paths:
         is_used = path in listed or path in cache.files.replaced or path in marks
         if path.startswith(NEW) and not is_used:
             cache.files.remove(path)

@@ -6,6 +6,7 @@
     c/open.INODE.VERSION.NUMBER            changed offline since that version; possibly not synced
     c/new.NUMBER                           being fetched or changed; discarded at a restart
     c/new.seal.NUMBER.SIZE.CHECKSUM        empty: the seal of a changed container (`seals.py`)
+    c/new.sum.NUMBER...                    empty: its running seal
 
 The name holds all metadata, and changes atomically (numbers are hexadecimal). A container is
 sparse: ``data`` lists the ranges that are not holes. A container that is changed in place keeps its
@@ -15,6 +16,7 @@ before its first use (`checksums.py`).
 
 from collections.abc import Callable, Iterable
 from contextlib import closing, suppress
+from functools import partial
 from typing import Protocol
 
 import msgspec
@@ -35,6 +37,7 @@ from ..vfs.interface import BackingFile
 from .checked_file import CONFIRMED, CheckedFile
 from .checksums import CHECKSUM_END, SPARSE, PieceSums, Seal, aligned, checksum_of, is_zeros, pieces
 from .descriptors import Descriptors
+from .running_sums import RunningSeal, RunningSum
 
 FILLED_MAX_BYTES = MIB
 """Holes of up to this many bytes in total are not worth a sparse checksum."""
@@ -44,6 +47,8 @@ class Space(Protocol):
     """The operations that a container needs from its store."""
 
     descriptors: Descriptors
+    has_running_sums: bool
+    """Whether a restart retains the writes that follow a sync."""
 
     def account(self, new_bytes: int) -> None:
         """Account for ``new_bytes`` more in use; fewer, if negative."""
@@ -59,6 +64,10 @@ class Space(Protocol):
 
     def unseal(self, container: Container) -> None:
         """Remove the seal of a container."""
+        ...
+
+    def set_running_seal(self, container: Container, seal: RunningSeal) -> None:
+        """Replace the running seal of a container."""
         ...
 
     def mark_dirty(self, container: Container) -> None:
@@ -87,6 +96,8 @@ class Container:
         "path",
         "piece_sums",
         "prefix",
+        "running",
+        "running_seal",
         "seal",
         "size",
         "verified",
@@ -126,6 +137,10 @@ class Container:
         self.seal: Seal | None = None
         """Only if it is ``kept``."""
         self.piece_sums: PieceSums | None = None
+        self.running: RunningSum | None = None
+        """Any change that it cannot follow ends it."""
+        self.running_seal: RunningSeal | None = None
+        """It is stored while the container is ``kept``. An outdated one just fails to match."""
         self.verified = True
         self.has_own_node = False
         self.on_deleted: Callable[[BackingFile], None] | None = None
@@ -150,6 +165,7 @@ class Container:
         self._watchers = tuple(other for other in self._watchers if other != watcher)
 
     def _before_change(self, start: int, end: int) -> None:
+        self.running = None
         if self.seal is not None and start < self.seal.size:
             self._space.unseal(self)
         for watcher in self._watchers:
@@ -185,14 +201,42 @@ class Container:
     def write(self, offset: int, data: Buffer, now_ns: int, *, append: bool = False) -> None:
         """Write on behalf of an application. May raise NO_SPACE."""
         self._space.admit(self, offset, len(data))
-        self.put(offset, [data])
+        running = self.running
+        if running is not None and running.follows(offset, offset + len(data)):
+            report = partial(running.write, offset, data)
+            self._follow(running, report, partial(self.put, offset, [data]))
+        else:
+            self.put(offset, [data])
         self._change(now_ns, append=append)
 
     def truncate(self, size: int, now_ns: int) -> None:
         """Change the size on behalf of an application."""
         self._space.admit(self, size, 0)
-        self.resize(size)
+        is_emptied = not size and self.kept and self._space.has_running_sums
+        running = RunningSum() if is_emptied else self.running
+        if running is not None and running.follows(size, size):
+            self._follow(running, partial(running.truncate, size), partial(self.resize, size))
+        else:
+            self.resize(size)
         self._change(now_ns)
+
+    def _follow(
+        self, running: RunningSum, report: Callable[[], None], change: Callable[[], None]
+    ) -> None:
+        """Make a change so that the running seal matches the file if the process dies before or
+        after it."""
+        before = running.seal()
+        report()
+        after = running.seal()
+        self.running = None
+        self._space.set_running_seal(self, RunningSeal(*before[:-2], *after[-2:]))
+        try:
+            change()
+        except TideError:
+            self._space.set_running_seal(self, before)
+            raise
+        self._space.set_running_seal(self, after)
+        self.running = running
 
     def fill(self) -> None:
         """Count the holes as data (zeros), if they are small."""
@@ -240,6 +284,7 @@ class Container:
         """Set the size. New bytes are zeros."""
         if size == self.size:
             return
+        self.running = None
         if size < self.size:
             self._before_change(size, self.size)
             self._space.account(-self.data.remove(size, END_OF_FILE_MAX))
@@ -249,11 +294,19 @@ class Container:
     def zero(self, start: int, end: int, now_ns: int) -> None:
         """Punch a hole on behalf of an application."""
         self._space.admit(self, start, 0)
+        running = self.running
+        if running is not None and running.follows(start, end):
+            report = partial(running.zero, start, end)
+            self._follow(running, report, partial(self._zero, start, end))
+        else:
+            self._zero(start, end)
+        self._change(now_ns)
+
+    def _zero(self, start: int, end: int) -> None:
         self._before_change(start, end)
         for begin, stop in pieces(self.data.within(start, end)):
             self.file.write(begin, [bytes(stop - begin)])
         self._space.account(-self.data.remove(start, end))
-        self._change(now_ns)
 
     def _change(self, now_ns: int, *, append: bool = False) -> None:
         self.is_append = append and (self.is_append or not self.changed)

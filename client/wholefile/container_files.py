@@ -22,6 +22,7 @@ from ..cache_format import LOCAL_VERSIONS, QUARANTINE, CopyId
 from .checked_file import DOUBTFUL, WATCHED
 from .checksums import Seal
 from .container import Container, Space
+from .running_sums import RunningSeal
 
 DIRECTORY = "c"
 NEW = f"{DIRECTORY}/new"
@@ -29,6 +30,7 @@ KEPT = f"{DIRECTORY}/kept"
 OPEN = f"{DIRECTORY}/open"
 SEAL = f"{NEW}.seal."
 """Releases up to 0.7, which do not maintain seals, delete them as incomplete downloads."""
+RUNNING_SEAL = f"{NEW}.sum."
 QUARANTINE_PREFIX = "inode-"
 
 
@@ -83,15 +85,28 @@ def parts_of(path: str) -> list[int]:
         return []
 
 
-def seal_path(path: str, seal: Seal) -> str:
-    """The path of the seal of the container at ``path``."""
-    return path_of(SEAL, (parts_of(path)[-1], *seal))
+def seal_path(path: str, seal: Seal | RunningSeal) -> str:
+    """The path of a seal of the container at ``path``."""
+    return path_of(SEAL if isinstance(seal, Seal) else RUNNING_SEAL, (parts_of(path)[-1], *seal))
+
+
+def seal_paths(container: Container, path: str) -> list[str]:
+    """The paths of the seals that a container has while it is at ``path``."""
+    seals = (container.seal, container.running_seal) if path.startswith((KEPT, OPEN)) else ()
+    return [seal_path(path, seal) for seal in seals if seal is not None]
 
 
 def seals_among(paths: Iterable[str]) -> dict[int, Seal]:
     """The seals by the numbers of their containers. A crash can leave two: the longer counts."""
     named = (parts_of(path.removeprefix(SEAL)) for path in paths if path.startswith(SEAL))
     return {parts[0]: Seal(*parts[1:]) for parts in sorted(named) if len(parts) == 3}
+
+
+def running_seals_among(paths: Iterable[str]) -> dict[int, RunningSeal]:
+    """The running seals by the numbers of their containers."""
+    names = (path.removeprefix(RUNNING_SEAL) for path in paths if path.startswith(RUNNING_SEAL))
+    named = (parts for parts in map(parts_of, names) if len(parts) == 1 + len(RunningSeal._fields))
+    return {parts[0]: RunningSeal(*parts[1:]) for parts in named}
 
 
 def quarantined_inode(path: str) -> int:
@@ -141,14 +156,22 @@ class ContainerFiles:
         self.rename(container, path_of(f"{DIRECTORY}/", parts))
         container.prefix = None
 
-    def protect(self, container: Container, *, synced: bool = False) -> None:
+    def protect(
+        self, container: Container, *, synced: bool = False, seal: Seal | None = None
+    ) -> None:
         """Name a container so that it survives a process crash. ``synced``: the name marks it as
         usable after a machine crash too."""
         if not container.kept and not container.file.damage:
             self.number += 1
             parts = container.inode, container.version, self.number
             container.prefix = intact_prefix(container)
-            self.rename(container, path_of(f"{KEPT if synced else OPEN}.", parts))
+            path = path_of(f"{KEPT if synced else OPEN}.", parts)
+            if seal is None or container.seal is not None:
+                self.rename(container, path)
+            else:
+                is_sealed = self._store_seal(container, None, seal_path(path, seal))
+                self.rename(container, path)
+                container.seal = seal if is_sealed else None
             container.kept = True
 
     def unprotect(self, container: Container) -> None:
@@ -162,31 +185,62 @@ class ContainerFiles:
         if not container.file.writes and container.path.startswith(NEW):
             # The file of an empty container does not exist yet.
             self._disk.open(container.path, create=True).close()
-        self._disk.rename(container.path, path)
-        seal = container.seal
-        if seal is not None:
-            self.unseal(container)
+        if container.seal is None and container.running_seal is None:
+            self._disk.rename(container.path, path)
+        else:
+            self._rename_sealed(container, path)
         container.path = container.file.path = path
         self.named_later.pop(container, None)
         self.is_renamed = True
-        if seal is not None:
-            self.seal(container, seal)
+
+    def _rename_sealed(self, container: Container, path: str) -> None:
+        """A kill must not separate the file from its seals."""
+        needless = seal_paths(container, path)
+        for seal in needless:
+            self._store_seal(container, None, seal)
+        try:
+            self._disk.rename(container.path, path)
+            needless = seal_paths(container, container.path)
+        finally:
+            for seal in needless:
+                self.remove(seal)
+        if not path.startswith((KEPT, OPEN)):
+            container.seal = None
 
     def seal(self, container: Container, seal: Seal) -> None:
         """Give a container a seal, if it survives a restart. After a failure it has none."""
         if not container.path.startswith((KEPT, OPEN)):
             return
-        path = seal_path(container.path, seal)
+        old = container.seal and seal_path(container.path, container.seal)
         self.is_renamed = True
+        is_stored = self._store_seal(container, old, seal_path(container.path, seal))
+        container.seal = seal if is_stored else None
+
+    def set_running_seal(self, container: Container, seal: RunningSeal | None) -> None:
+        """Replace or remove the running seal of a container."""
+        path = container.path
+        before, container.running_seal = container.running_seal, seal
+        if not path.startswith((KEPT, OPEN)):
+            return
+        old = before and seal_path(path, before)
+        if seal is not None and not self._store_seal(container, old, seal_path(path, seal)):
+            container.running_seal = None
+        elif seal is None and old is not None:
+            self.remove(old)
+
+    def _store_seal(self, container: Container, old: str | None, path: str) -> bool:
+        """Replace the file of a seal. After a failure there is none."""
         try:
-            if container.seal is None:
+            if old is None:
                 self._disk.open(path, create=True).close()
-            elif container.seal != seal:
-                self._disk.rename(seal_path(container.path, container.seal), path)
-            container.seal = seal
+            elif old != path:
+                self._disk.rename(old, path)
         except TideError as error:  # the data is safe, but a restart may not publish it
             log.warning("the checksum of inode %d is not stored: %s", container.inode, error)
-            self.unseal(container)
+            if old is not None:
+                self.remove(old)
+            return False
+        return True
 
     def unseal(self, container: Container) -> None:
         """Remove the seal of a container, if it has one."""
@@ -238,6 +292,7 @@ class ContainerFiles:
             # The file is gone. An empty one stands for it in the reports.
             self._disk.open(path, create=True).close()
             self.unseal(container)
+            self.set_running_seal(container, None)
             container.path = container.file.path = path
         self.unsynced_quarantined.append(path)
         return path

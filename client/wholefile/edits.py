@@ -9,6 +9,7 @@ from .checked_file import DOUBTFUL, FAILED, WATCHED
 from .container import Container
 from .named_copies import is_at_risk, preserve
 from .open_container import OpenContainer
+from .seals import follow, is_followed
 from .store import Containers
 
 
@@ -21,27 +22,35 @@ class ContainerEdits:
         self._descriptors = containers.space.descriptors
         self._clock = core.clock
 
-    def _is_changeable(self, container: Container, start: int) -> bool:
-        """Whether a container may change from this offset on. It must not during its publication,
-        nor before the copies of its contents are stored that mode ``coda`` needs, nor before its
-        file is verified and can be opened."""
+    def _is_changeable(self, container: Container, start: int, end: int) -> bool:
+        """Whether a container may change in this range. It must not during its publication, nor
+        before the copies and the running sum exist that mode ``coda`` needs, nor before its file is
+        verified and can be opened."""
         if container.write_lock.locked():
             return False
         cache = self._containers
         if cache.offline is not None and (
-            not self._space.keeps_ancestor(container) or is_at_risk(cache, container, start)
+            not self._space.keeps_ancestor(container)
+            or is_at_risk(cache, container, start)
+            or (self._needs_sum(container, end) and not is_followed(container, start, end))
         ):
             return False
         file = container.file
         return file.state <= WATCHED and not (self._descriptors.is_full and not file.descriptor)
 
-    async def _store_copies(self, container: Container, start: int, *, empties: bool) -> None:
+    def _needs_sum(self, container: Container, end: int) -> bool:
+        """Whether a restart retains the change. A truncation to 0 begins a new sum."""
+        return end > 0 and (container.kept or self._space.is_offline())
+
+    async def _prepare(self, container: Container, start: int, end: int, *, empties: bool) -> None:
         cache = self._containers
         if container.file.descriptor is None and self._descriptors.is_full:
             await self._descriptors.make_room()
         await self._space.read_ancestor(container)
         if cache.offline is not None and is_at_risk(cache, container, start):
-            await preserve(cache, container, empties=empties)
+            await preserve(cache, container, start, end, empties=empties)
+        if cache.offline is not None and self._needs_sum(container, end):
+            await follow(container, start, end)
         if container.file.state in (DOUBTFUL, FAILED):
             await container.file.verify()
 
@@ -49,31 +58,31 @@ class ContainerEdits:
         """The caller changes the container before its next await, and so before the next holder of
         the lock runs. Waiting until the lock is free would not work: it is fair, so the waiters
         would pass it to each other forever."""
-        if not self._is_changeable(container, size):
+        if not self._is_changeable(container, size, size):
             async with container.write_lock:
-                await self._store_copies(container, size, empties=not size)
+                await self._prepare(container, size, size, empties=not size)
 
     def change[T](
-        self, opened: OpenContainer, start: int, change: Callable[[], T]
+        self, opened: OpenContainer, start: int, end: int, change: Callable[[], T]
     ) -> MaybeAwaitable[T]:
-        """Apply an application's change to the container of a handle. ``start``: no byte before
-        this offset changes."""
-        if self._is_changeable(opened.container, start):
+        """Apply an application's change to the container of a handle. ``start`` and ``end``: its
+        range; both are the new size for a truncation, and beyond any size for an append."""
+        if self._is_changeable(opened.container, start, end):
             try:
                 return self._changed(opened, change())
             except TideError as error:
                 if error.code is not Code.NO_SPACE or not self._space.may_make_space_later:
                     raise
-        return self._change_later(opened, start, change)
+        return self._change_later(opened, start, end, change)
 
     async def _change_later[T](
-        self, opened: OpenContainer, start: int, change: Callable[[], T]
+        self, opened: OpenContainer, start: int, end: int, change: Callable[[], T]
     ) -> T:
         """On a full disk, first reclaim the space of removed files."""
         while True:
             container = opened.container
             async with container.write_lock:
-                await self._store_copies(container, start, empties=False)
+                await self._prepare(container, start, end, empties=False)
                 # If the handle has moved during the wait, this is the lock of the wrong container.
                 if opened.container is not container:
                     continue

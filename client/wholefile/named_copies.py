@@ -17,6 +17,7 @@ from . import durability
 from .checksums import checksum_of_all
 from .container import Container, copy_into
 from .container_files import NEW, intact_prefix, was_synced
+from .seals import follow
 from .store import Containers
 
 COPIED_MAX_BYTES = 4 * MIB
@@ -36,9 +37,11 @@ def is_at_risk(cache: Containers, container: Container, start: int) -> bool:
     )
 
 
-async def preserve(cache: Containers, container: Container, *, empties: bool) -> None:
-    """Prepare a container that ``is_at_risk``. The caller holds its ``write_lock``. ``empties``:
-    nothing of the copy would remain."""
+async def preserve(
+    cache: Containers, container: Container, start: int, end: int, *, empties: bool
+) -> None:
+    """Prepare a container that ``is_at_risk`` for a change of this range. The caller holds its
+    ``write_lock``. ``empties``: nothing of the copy would remain."""
     prefix = intact_prefix(container)
     assert cache.offline is not None
     assert prefix is not None
@@ -46,6 +49,7 @@ async def preserve(cache: Containers, container: Container, *, empties: bool) ->
         if empties or prefix.size <= COPIED_MAX_BYTES:
             await _copy(cache, container, prefix)
         else:
+            cache.files.set_running_seal(container, (await follow(container, start, end)).seal())
             # The journal first: the changes must be based on the version that it names.
             await cache.offline.sync()
             await durability.keep(cache, container, seals=False)

@@ -20,6 +20,7 @@ from .container_files import (
 from .descriptors import Descriptors
 from .index import ContainerIndex
 from .offline_work import OfflineWork
+from .running_sums import RunningSeal
 
 COUNT_MAX = 131_072
 """The limit for containers that are neither open nor hoarded. Each takes about 1 KB of memory."""
@@ -45,6 +46,7 @@ class CacheSpace:
         self.capacity_bytes = capacity_bytes
         self.bytes = 0
         self.descriptors = descriptors
+        self.has_running_sums = offline is not None
         self._disk = disk
         self._index = index
         self._files = files
@@ -62,6 +64,9 @@ class CacheSpace:
 
     def unseal(self, container: Container) -> None:
         self._files.unseal(container)
+
+    def set_running_seal(self, container: Container, seal: RunningSeal) -> None:
+        self._files.set_running_seal(container, seal)
 
     # --- eviction
 
@@ -131,6 +136,8 @@ class CacheSpace:
         self._files.named_later.pop(container, None)
         if container.seal is not None:
             self.unseal(container)
+        if container.running_seal is not None:
+            self._files.set_running_seal(container, None)
         self.bytes -= container.data.bytes
         container.data.clear()
         if container.on_deleted is not None:
@@ -149,6 +156,8 @@ class CacheSpace:
             self._offline.copies.begin_rewrite(container.inode)
             container.is_rewrite = False
         if not container.kept:
+            if container.running is not None:
+                self.set_running_seal(container, container.running.seal())
             self._files.protect(container)  # the written data exists nowhere else
             if (known := container.file.expected) and 0 < known[0] <= start:
                 self._files.seal(container, Seal(*known))

@@ -153,6 +153,9 @@ class Containers:
         if (before := self.index.invalidated.pop(container, 0)) and not self.space.is_offline():
             container.version = before
         container.file.release()
+        container.running = None
+        if container.running_seal is not None:
+            self.files.set_running_seal(container, None)
         if (reason := self.index.abandoned.get(container)) is not None:
             self.quarantine.add_refused(container, reason)
             return

@@ -8,7 +8,7 @@ entry.
 """
 
 import logging
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from contextlib import AsyncExitStack, suppress
 
 import msgspec
@@ -45,6 +45,8 @@ SOURCE_MODE = 0o600
 
 _LOST = frozenset({Code.SESSION_EXPIRED, Code.STALE_HANDLE})
 """Errors that mean that the session has expired, and the staging file with it: start again."""
+
+OnChecksum = Callable[[Container, int], None]
 
 
 class InDoubtError(TideError):
@@ -105,11 +107,18 @@ class Transfers:
     # --- publishing
 
     async def publish(
-        self, file: File, container: Container, *, base: int = 0, sync: bool
+        self,
+        file: File,
+        container: Container,
+        on_checksum: OnChecksum,
+        *,
+        base: int = 0,
+        sync: bool,
     ) -> tuple[Node, int | None]:
         """Replace a file's contents with those of the container. Return the reply, and the checksum
         if it is known. Nothing may write to the container meanwhile.
 
+        ``on_checksum``: called with the checksum before each request that changes the file.
         ``base``: replace only that data version, otherwise LAYOUT_CHANGED; 0: any version.
         ``sync``: sync the data first. InDoubtError: the new contents may have been published.
         """
@@ -125,8 +134,10 @@ class Transfers:
                     file.inode, 0, container.size, container.mtime_ns, base, container.written_ns
                 )
                 if container.data.end <= INLINE_MAX_BYTES:
-                    return await self._publish_inline(request, container, locked_in)
-                return await self._publish_chunks(file, request, container, locked_in, sync)
+                    return await self._publish_inline(request, container, on_checksum, locked_in)
+                return await self._publish_chunks(
+                    file, request, container, on_checksum, locked_in, sync
+                )
             except TideError as error:
                 if in_doubt is not None and error.code is Code.LAYOUT_CHANGED:
                     # The earlier attempt may have made that version, so it proves no conflict.
@@ -162,18 +173,27 @@ class Transfers:
             return convert(Node, stored.fields)
 
     async def _publish_inline(
-        self, request: Publish, container: Container, session: int | None
+        self, request: Publish, container: Container, on_checksum: OnChecksum, session: int | None
     ) -> tuple[Node, int]:
         content = await exactly(container, 0, container.data.end)
         payload = [content] if content else ()
-        reply = await self._replace(request, payload, session)
-        return reply, checksum_of(0, [content]) if container.size else 0
+        checksum = checksum_of(0, [content]) if container.size else 0
+        is_all = len(content) == container.size
+        on_checksum(container, checksum if is_all else await checksum_read(container))
+        return await self._replace(request, payload, session), checksum
 
     async def _publish_chunks(
-        self, file: File, request: Publish, container: Container, session: int | None, sync: bool
+        self,
+        file: File,
+        request: Publish,
+        container: Container,
+        on_checksum: OnChecksum,
+        session: int | None,
+        sync: bool,
     ) -> tuple[Node, int | None]:
         source, total = await self.stage(container, request.inode, sync=sync)
         try:
+            on_checksum(container, total)
             request = msgspec.structs.replace(request, source=source.inode)
             reply = await self._replace(request, (), session)
             # The chunks now belong to the file, whose fsync(2) must detect a loss of their data.
@@ -182,12 +202,10 @@ class Transfers:
             await self.drop(source)
         return reply, total
 
-    async def stage(
-        self, container: Container, beside: int, *, sync: bool
-    ) -> tuple[File, int | None]:
+    async def stage(self, container: Container, beside: int, *, sync: bool) -> tuple[File, int]:
         """Write a container to an unnamed file that can be the source of a Publish. Return the
-        file, which the caller must ``drop``, and the checksum if it is known. ``beside``: an inode
-        in the same volume."""
+        file, which the caller must ``drop``, and the checksum. ``beside``: an inode in the
+        same volume."""
         source, remaining = await self.begin(container, beside)
         try:
             total = await self.write(container, source, remaining)

@@ -25,6 +25,9 @@ class Attempts(Protocol):
     def begin(self, container: Container, base_size: int, append_at: int | None = None) -> None:
         """Called before the requests that change the file."""
 
+    def seal(self, container: Container, checksum: int) -> None:
+        """Called between ``begin`` and those requests, with the checksum of the container."""
+
     def end(self, container: Container) -> None:
         """Called when the outcome of a failed upload is known."""
 
@@ -45,6 +48,9 @@ class UnrecordedAttempts:
         self._appender = core.locks.appender
 
     def begin(self, container: Container, base_size: int, append_at: int | None = None) -> None:
+        pass
+
+    def seal(self, container: Container, checksum: int) -> None:
         pass
 
     def end(self, container: Container) -> None:
@@ -144,6 +150,7 @@ class Uploader:
             at = file.size
             base = file.version
             self._attempts.begin(container, appended.start, at)
+            self._attempts.seal(container, checksum)
             try:
                 await self._write_appended(upload, appended.start, at)
                 await self._writer.flush(file, sync=upload.sync)
@@ -220,7 +227,9 @@ class Uploader:
         self._attempts.begin(container, container.version_size)
         ended = self._metadata.begin_change([file.inode])
         try:
-            published = await self._transfers.publish(file, container, base=base, sync=sync)
+            published = await self._transfers.publish(
+                file, container, self._attempts.seal, base=base, sync=sync
+            )
             self._metadata.absorb(published[0].attributes, own=True)  # before the next prediction
             return published
         finally:

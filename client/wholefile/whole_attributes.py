@@ -107,7 +107,7 @@ class WholeAttributes:
         if opened.is_appender and not self._metadata.is_unlinked(inode):
             return self._truncate_log(opened, new, new.size)
         truncated = self._edits.change(
-            opened, new.size, partial(self._edits.truncate, opened, new.size)
+            opened, new.size, new.size, partial(self._edits.truncate, opened, new.size)
         )
         return then(truncated, lambda _: self._set_rest(inode, new, handle))
 

@@ -123,7 +123,8 @@ class WholeIo:
             self._copies.follow(opened)
         if has_copy(opened):
             write = partial(self._write, opened, offset, data, append)
-            written = self._edits.change(opened, FILE_MAX_BYTES if append else offset, write)
+            start = FILE_MAX_BYTES if append else offset
+            written = self._edits.change(opened, start, start + len(data), write)
             return then(written, lambda at: self._kernel.appended(file, offset, at, len(data)))
         # An append needs no copy, but a container that is being opened would miss its data.
         if append and self._opening.is_none(file.inode):
@@ -175,7 +176,8 @@ class WholeIo:
         if not has_copy(opened):
             await self._copies.fetch_for(opened)
         assert has_copy(opened)
-        await settled(self._edits.change(opened, start, partial(self._zero, opened, start, end)))
+        zero = partial(self._zero, opened, start, end)
+        await settled(self._edits.change(opened, start, end, zero))
 
     def _zero(self, opened: OpenContainer, start: int, end: int) -> None:
         container = opened.container

@@ -45,6 +45,10 @@ class RecordedAttempts:
         self._uploads[container] = upload
         self._doubts.begin_upload(container.inode, upload)
 
+    def seal(self, container: Container, checksum: int) -> None:
+        if container in self._uploads:
+            self._uploads[container].checksum = f"{checksum:x}"
+
     def end(self, container: Container) -> None:
         if container in self._uploads:
             self._doubts.end_upload(container.inode, self._uploads.pop(container))

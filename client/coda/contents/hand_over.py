@@ -15,6 +15,7 @@ from ...modlog.log import Record
 from ...vfs.core import Core
 from ...wholefile.checksums import checksum_of_all
 from ...wholefile.container import Container
+from ...wholefile.seals import seal_at_once
 from ...wholefile.store import Containers
 from ..disconnected.in_flight import last_writes
 from ..disconnected.servers import DisconnectableServers
@@ -85,7 +86,7 @@ class HandOver:
             try:
                 container = self._newest(record, is_wanted=links[inode] > 0)
                 if container is not None:
-                    self._container_files.protect(container)
+                    self._container_files.protect(container, seal=seal_at_once(container))
                     kept.append(container)
             except TideError as error:  # a local disk error
                 log.error("the writes to inode %d are lost: %s", inode, error)

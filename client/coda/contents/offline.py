@@ -9,7 +9,7 @@ from ....fs.errors import TideError
 from ...file_io.file import File
 from ...vfs.core import Core
 from ...wholefile import durability
-from ...wholefile.checksums import checksum_of_all
+from ...wholefile.checksums import Seal, checksum_of_all
 from ...wholefile.container import Container
 from ...wholefile.store import SMALL_BYTES, Containers
 from ..disconnected.journal import SYNC_MS
@@ -58,7 +58,8 @@ class OfflinePublisher:
     def _store(
         self, file: File, container: Container, checksum: int, *, always: bool = False
     ) -> bool:
-        self._container_files.protect(container)
+        if not container.kept:
+            self._container_files.protect(container, seal=Seal(container.size, checksum))
         self._containers.end_rewrite(container)
         reply = self._log_writer.store(
             file.inode,

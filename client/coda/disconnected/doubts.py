@@ -151,11 +151,11 @@ def _stored(outcome: Message | TideError) -> StoredReply:
 
 
 def left_in_flight(
-    kv: KeyValue, inode: int, version: int, size: int, *, is_same_boot: bool
+    kv: KeyValue, inode: int, version: int, size: int, *, has_upload: bool
 ) -> Doubt | None:
-    """The requests of a killed mount that may have sent a container, or removed its file. After a
-    power loss, the record of an upload can be incomplete."""
-    packed = kv.get(keys.numbered(UPLOAD, inode)) if is_same_boot else None
+    """The requests of a killed mount that may have sent a container, or removed its file.
+    ``has_upload``: the record of an upload counts. After a power loss it can be incomplete."""
+    packed = kv.get(keys.numbered(UPLOAD, inode)) if has_upload else None
     doubt: Doubt = Doubt() if packed is None else decoded(Doubt, packed)
     if doubt.origin is None or (doubt.origin.data_version, doubt.size) != (version, size):
         doubt = Doubt()

@@ -141,8 +141,8 @@ class Doubt(msgspec.Struct, array_like=True):
     """The requests that may have applied a change: see `doubts.py`.
 
     An upload sends a container of ``size`` bytes that derives from ``origin``. With ``append_at``,
-    only the data after ``origin.size`` is sent, to that offset of the remote file. ``path``: that
-    of the container.
+    only the data after ``origin.size`` is sent, to that offset of the remote file. ``path`` and
+    ``checksum``: those of the container; the checksum in hexadecimal, because it has 65 bits.
     """
 
     attempts: list[Attempt] = []
@@ -150,6 +150,7 @@ class Doubt(msgspec.Struct, array_like=True):
     size: int = 0
     append_at: int | None = None
     path: str = ""
+    checksum: str = ""
 
 
 class Settings(msgspec.Struct, array_like=True):

@@ -2,17 +2,20 @@
 verified. Otherwise both are preserved."""
 
 import os
+import random
 
 import pytest
 import trio
-from tidefs.client.vfs.interface import Caller
+from tidefs.client.servers.future import settled
+from tidefs.client.vfs.interface import Caller, NewAttributes
 from tidefs.client.wholefile import seals
-from tidefs.client.wholefile.container_files import KEPT, OPEN, SEAL
+from tidefs.client.wholefile.container_files import KEPT, OPEN, RUNNING_SEAL, SEAL, seal_path
+from tidefs.client.wholefile.running_sums import BLOCK_BYTES
 from tidefs.fs.ids import ROOT
 from tidefs.fs.limits import CONTAINER_PIECE_BYTES
 from tidefs.tests.client.disconnected.offline_start import start_alone
 from tidefs.tests.client.reintegration.conftest import laptops
-from tidefs.tests.sim.harness.crash_disk import CrashDisk
+from tidefs.tests.sim.harness.crash_disk import CrashDisk, CrashFile, Died
 from tidefs.tests.sim.harness.ports import SimulatedRandomness
 
 OLD = b"o" * 40_000
@@ -125,12 +128,16 @@ async def versions(anna, bert):
 
 @pytest.mark.parametrize("reboots", [False, True])
 @pytest.mark.parametrize("is_damaged", [False, True])
-@pytest.mark.parametrize("way", ["idle", "appended"])
+@pytest.mark.parametrize("way", ["idle", "appended", "overwritten"])
 async def test_coda_verifies_a_file_that_was_open_offline(autojump_clock, way, is_damaged, reboots):
     async with laptops("anna", "bert") as (anna, bert):
         file, written = await written_offline(anna), SYNCED
         if way == "idle":
             await trio.sleep(SEALED_S)
+        elif way == "overwritten":
+            await file.fsync()
+            await file.write(0, b"S")
+            written = b"S" + written[1:]
         else:
             await file.fsync()
             await file.write(len(OLD), b"more")
@@ -143,18 +150,100 @@ async def test_coda_verifies_a_file_that_was_open_offline(autojump_clock, way, i
             assert (published, preserved[:1]) == (OLD, [damaged(written)])
         else:
             assert (published, preserved) == (written, [])
-        assert not paths(anna.disk, SEAL)
+        assert not paths(anna.disk, (SEAL, RUNNING_SEAL))
 
 
 @pytest.mark.parametrize("reboots", [False, True])
-async def test_after_a_reboot_unsealed_writes_become_a_conflict_copy(autojump_clock, reboots):
+@pytest.mark.parametrize("offset", [1, len(OLD)], ids=["overwrite", "append"])
+async def test_unsynced_writes_that_the_disk_has_lost_become_a_conflict_copy(
+    autojump_clock, offset, reboots
+):
     async with laptops("anna", "bert") as (anna, bert):
-        file, written = await written_offline(anna), b"S" + SYNCED[1:]
+        file = await written_offline(anna)
         await file.fsync()
-        await file.write(0, b"S")
+        await file.write(offset, b"lost")
         await restart(anna, reboots=reboots)
+        (path,) = paths(anna.disk, (KEPT, OPEN))
+        anna.disk.overwrite(path, offset, SYNCED[offset : offset + 4].ljust(4, b"\0"))
+        left = anna.disk.content(path)
         await start_alone(anna)
-        assert await anna.get("/file") == written
+        assert await anna.get("/file") == left
         anna.kill()
-        assert await versions(anna, bert) == ((OLD, [written]) if reboots else (written, []))
+        assert await versions(anna, bert) == (OLD, [left])
         assert all("cannot be verified" in one.detail for one in anna.conflicts())
+
+
+@pytest.mark.parametrize("written_bytes", [0, 2, 4])
+@pytest.mark.parametrize("offset", [1, len(OLD)], ids=["overwrite", "append"])
+async def test_a_kill_during_a_write(autojump_clock, monkeypatch, offset, written_bytes):
+    """Only a torn overwrite leaves bytes that have no checksum."""
+    write = CrashFile.write
+
+    def dying(file, at, buffers):
+        write(file, at, [b"".join(buffers)[:written_bytes]])
+        raise Died
+
+    async with laptops("anna", "bert") as (anna, bert):
+        file = await written_offline(anna)
+        with monkeypatch.context() as patch:
+            patch.setattr(CrashFile, "write", dying)
+            with pytest.raises(Died):
+                await file.write(offset, b"torn")
+        anna.kill()
+        left = SYNCED[:offset] + b"torn"[:written_bytes] + SYNCED[offset + written_bytes :]
+        expected = left, []
+        if written_bytes == 2:
+            expected = (OLD, [left]) if offset == 1 else (SYNCED, [])
+        assert await versions(anna, bert) == expected
+
+
+@pytest.mark.parametrize("seed", range(8))
+async def test_the_running_seal_follows_every_change(autojump_clock, seed):
+    chance = random.Random(seed)
+
+    def offset():
+        unit = chance.choice([BLOCK_BYTES, CONTAINER_PIECE_BYTES])
+        near = chance.randrange(4 * CONTAINER_PIECE_BYTES) // unit * unit
+        return max(0, near + chance.choice([0, 0, -7, 7, 5_000]))
+
+    async with laptops("anna") as (anna,):
+        await anna.put("/file", chance.randbytes(offset()))
+        await anna.leave()
+        file = await anna.user.open((b"file",))
+        inode = (await anna.look("/file")).inode
+        for step in range(30):
+            length = chance.choice([1, 7, BLOCK_BYTES, 3 * BLOCK_BYTES + 1])
+            match step and chance.randrange(7):
+                case 1:
+                    new = NewAttributes(size=chance.choice([0, offset(), offset()]))
+                    await settled(anna.user.vfs.setattr(inode, new, file.handle))
+                case 2:
+                    start = offset()
+                    opened = anna.user.vfs.core.open_files.usable(file.handle)
+                    await anna.user.vfs.contents.ranges.punch(opened, start, start + length)
+                case 3:
+                    await file.fsync()
+                case _:
+                    await file.write(offset(), chance.choice([chance.randbytes, bytes])(length))
+            for container in anna.containers.changed(inode):
+                assert await seals.matches_running_seal(container, is_same_boot=True), step
+                assert paths(anna.disk, RUNNING_SEAL) == [
+                    seal_path(container.path, container.running_seal)
+                ]
+
+
+async def test_an_append_reads_only_the_last_piece(autojump_clock, monkeypatch):
+    read, exactly = [], seals.exactly
+
+    async def counted(container, start, end):
+        read.append((start, end))
+        return await exactly(container, start, end)
+
+    monkeypatch.setattr(seals, "exactly", counted)
+    async with laptops("anna") as (anna,):
+        await anna.put("/file", b"o" * (size := 2 * CONTAINER_PIECE_BYTES + 1))
+        await anna.leave()
+        file = await anna.user.open((b"file",))
+        for number in range(3):
+            await file.write(size + number, b"n")
+        assert read == [(size - 1, size)]

@@ -8,9 +8,11 @@ from itertools import count
 import pytest
 import trio
 from tidefs.client.coda.disconnected.connectivity import Order
+from tidefs.client.coda.disconnected.doubts import Doubts
 from tidefs.client.wholefile.container_files import KEPT, SEAL
 from tidefs.fs.errors import TideError
 from tidefs.fs.limits import KIB
+from tidefs.fs.messages.meta import Commit, Publish
 
 from ..harness.checkers.disconnection import met_servers
 from ..harness.stage import play
@@ -135,3 +137,50 @@ def test_a_zeroed_file_that_was_open_for_writing_is_not_published(mode):
     for number in count():
         if not damage_one(mode, zeroed, number, of_open_file=True):
             break
+
+
+@pytest.mark.parametrize("is_damaged", [False, True])
+@pytest.mark.parametrize("size", [200, 40 * KIB], ids=["inline", "chunk"])
+@pytest.mark.parametrize("flags", [os.O_RDWR, os.O_WRONLY | os.O_APPEND], ids=["write", "append"])
+def test_a_file_whose_upload_was_in_flight_is_verified(monkeypatch, flags, size, is_damaged):
+    name, old = (b"file",), b"o" * size
+    new = old + b"new\n" if flags & os.O_APPEND else b"new\n" + old[4:]
+    sending = Doubts.sending
+
+    async def scene(stage):
+        office = await stage.mount("office", "strict")
+        await save(office, name, old)
+        user = await stage.mount("c0", "coda")
+        await contents(user, name)
+        file = await user.open(name, flags)
+        await file.write(0, b"new\n")
+        (container,) = user.vfs.contents.containers.index.all_changed()
+        is_recorded = trio.Event()
+
+        def unsent(doubts, mutation, request):
+            sending(doubts, mutation, request)
+            if isinstance(request, Publish | Commit) and request.inode == container.inode:
+                for server in stage.cluster.servers():
+                    stage.cluster.network.block("c0", server.host, hold=False)
+                is_recorded.set()
+
+        with monkeypatch.context() as patch:
+            patch.setattr(Doubts, "sending", unsent)
+            async with trio.open_nursery() as nursery:
+                nursery.start_soon(file.fsync)
+                await is_recorded.wait()
+                stage.kill("c0")
+                nursery.cancel_scope.cancel()
+        if is_damaged:
+            stage._left["c0"].overwrite(container.path, new.index(b"new"), b"!")
+        for server in stage.cluster.servers():
+            stage.cluster.network.open("c0", server.host)
+        await stage.mount("c0", "coda", keeps_disk=True)
+        await met_servers(stage.cluster, "c0")
+        await trio.sleep(LAPSE_S)  # the killed session ends
+        found = await contents(office, name)
+        assert found in (old, new) if is_damaged else found == new
+        conflicts = stage.cluster.mounts["c0"].disconnection.local.conflicts.all()
+        assert bool(list(conflicts)) == is_damaged
+
+    play(scene)
