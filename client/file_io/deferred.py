@@ -205,8 +205,8 @@ class DeferredWrites:
         self, file: File, inline_base: int, again: bool, session: int
     ) -> Staged:
         """Raise NO_REPLICA only after the time that a restart of a chunkserver takes. A rename or
-        link of the file waits longer: if it passes the data and this client dies, the name has an
-        incomplete file."""
+        link of the file waits longer, because it is lost if it would replace another file
+        (`client/modlog/dependencies.py`)."""
         retry = None
         stuck = self._timed_out
         since_s = stuck.pop(file.inode, None) if stuck else None

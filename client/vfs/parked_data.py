@@ -98,12 +98,21 @@ class ParkedData:
             self._return_at = trio.current_time() + PARKED_LEASE_MS / 1000
 
     async def before_naming(self) -> None:
-        """Linux locks the directories during a rename, so the wait for replicas is limited."""
+        """Linux locks the directories during a rename, so the wait for replicas is limited. The
+        call then fails: if this client died, the name would have a file without the data."""
         if self.error.code is Code.NO_REPLICA:
             with trio.move_on_at(self._name_at):
                 await self.over.wait()
-        if self.error.code is not Code.NO_REPLICA and not self.over.is_set():
-            await self.store()
+        if self.over.is_set():
+            return
+        if self.error.code is Code.NO_REPLICA:
+            detail = (
+                f"inode {self._file.inode} gets no other name until its data is stored: start the"
+                " chunkservers that are down"
+            )
+            log.warning("a rename or link is refused: %s", detail)
+            raise TideError(Code.NO_REPLICA, detail)
+        await self.store()
 
     async def before_return(self) -> None:
         while not self.over.is_set() and trio.current_time() < self._return_at:

@@ -13,7 +13,9 @@ from tidefs.fs.limits import (
     KIB,
     MIB,
     PARKED_LEASE_MS,
+    PARKED_NAMED_AFTER_MS,
 )
+from tidefs.fs.messages.meta import RenameFlags
 from tidefs.fs.messages.snapshots import CreateSnapshot
 from tidefs.fs.messages.volumes import Settings, SetVolume
 from tidefs.metaserver.service.snapshots import SnapshotCreator
@@ -24,7 +26,8 @@ from ..harness.user import User
 from ..workloads.housekeeper import new_volume
 from ..workloads.stuck_file import OUTAGES, STUCK_WRITES, work_beside_stuck_file
 from .full_disks import fill
-from .outage_scenes import APPEND, contents, error_of, save, write
+from .outage_scenes import APPEND, A, buffering, contents, error_of, save, tree_of, write
+from .replay_scenes import copies
 from .scene_steps import administer, tables, until
 from .session_events import new_leader, reconnection
 
@@ -120,8 +123,56 @@ def test_a_lower_replica_count_frees_a_stuck_file():
     play(scene, chunkservers=2)
 
 
-@pytest.mark.parametrize("is_own", [True, False])
-@pytest.mark.parametrize("call", ["rename", "unlink"])
+@pytest.mark.parametrize("is_killed", [True, False])
+@pytest.mark.parametrize("way", ["rename", "backup", "removal", "link"])
+@pytest.mark.parametrize("mode", ["strict", "afs"])
+def test_a_buffered_save_leaves_the_old_file_while_its_data_is_stuck(mode, way, is_killed):
+    async def scene(stage):
+        writer = await buffering(stage, mode)
+        before, new, server = await contents(writer, A), (b"new",), stage.cluster.chunkservers[1]
+        server.stop(machine=False)
+        with trio.fail_after(PROMPT_S):
+            await save(writer, new, DATA)
+            if way != "rename":
+                await (writer.unlink(A) if way == "removal" else writer.rename(A, (b"backup",), 0))
+            await (writer.link(new, A) if way == "link" else writer.rename(new, A, 0))
+        error = await error_of(writer.sync_directory(()))
+        if is_killed:
+            stage.kill("c0")
+        server.start()
+        tree = await tree_of(await stage.mount("c1"))
+        assert (tree[A], tree[new]) == (before, b"" if is_killed else DATA)
+        assert not copies(tree)
+        assert error is Code.NO_REPLICA
+
+    play(scene, chunkservers=2, replicas=2)
+
+
+@pytest.mark.parametrize("call", ["rename", "exchange", "link"])
+def test_a_stuck_file_gets_no_other_name_until_it_is_stored(call):
+    async def scene(stage):
+        writer, other, server = await stuck_append(stage)
+        name = (*TWO, b"link") if call == "link" else BESIDE
+        attempt = {
+            "rename": lambda: writer.rename(FILE, name, 0),
+            "exchange": lambda: writer.rename(name, FILE, RenameFlags.EXCHANGE),
+            "link": lambda: writer.link(FILE, name),
+        }[call]
+        with trio.fail_after(PARKED_NAMED_AFTER_MS / 1000 + PROMPT_S):
+            assert await error_of(attempt()) is Code.NO_REPLICA
+        with trio.fail_after(PROMPT_S):
+            assert await contents(other, BESIDE) == DATA
+        server.start()
+        await until(lambda: not writer.vfs.core.changes.parked)
+        await attempt()
+        assert await contents(other, name) == DATA + b"more"
+
+    play(scene, chunkservers=2)
+
+
+@pytest.mark.parametrize(
+    ("call", "is_own"), [("rename", False), ("unlink", True), ("unlink", False)]
+)
 def test_a_stuck_file_can_be_renamed_and_removed(call, is_own):
     async def scene(stage):
         writer, other, server = await stuck_append(stage)

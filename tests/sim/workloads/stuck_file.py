@@ -13,6 +13,7 @@ from contextlib import contextmanager
 import trio
 from tidefs.client.modes import mode_named
 from tidefs.client.vfs.interface import NewAttributes
+from tidefs.fs.errors import Code, TideError
 from tidefs.fs.ids import ROOT
 from tidefs.fs.limits import KIB, MIB, PARKED_NAMED_AFTER_MS, WRITE_TIMEOUT_MS
 from tidefs.fs.messages.snapshots import CreateSnapshot
@@ -50,14 +51,40 @@ async def _write(user: User, offset: int, flags: int = 0, *, sync: bool = False)
     await file.close()
 
 
+async def _rename(user: User, old: Path, new: Path) -> None:
+    """Repeat a rename that is refused because the data of its file is not stored."""
+    while True:
+        try:
+            await user.rename(old, new, 0)
+        except TideError as error:
+            if error.code is not Code.NO_REPLICA:
+                raise
+            await trio.sleep(1)
+        else:
+            return
+
+
 async def _rotate(user: User) -> None:
     await _write(user, 0, os.O_APPEND)
-    await user.rename(FILE, NEW_NAME, 0)
+    await _rename(user, FILE, NEW_NAME)
+
+
+async def _sync_save(user: User) -> bool:
+    """Return whether the buffered rename of a save, if any, is applied."""
+    try:
+        await user.sync_directory(DIRECTORY)
+    except TideError as error:
+        if error.code is not Code.NO_REPLICA:
+            raise
+        return False
+    return True
 
 
 async def _save(user: User) -> None:
     await _put(user, NEW_NAME, MORE)
-    await user.rename(NEW_NAME, FILE, 0)
+    await _rename(user, NEW_NAME, FILE)
+    if not await _sync_save(user):
+        await _rename(user, NEW_NAME, FILE)
 
 
 STUCK_WRITES: dict[str, tuple[Callable[[User], Awaitable[None]], Path, bytes]] = {
@@ -158,7 +185,8 @@ async def work_beside_stuck_file(
             nursery.start_soon(_snapshot, reader, DIRECTORY)
             await _finishes("write", CALL_MAX_S, _put(colleagues[0], (*ELSEWHERE, b"a"), b"x"))
             await _finishes("list", FIRST_CALL_MAX_S, colleagues[0].entries(DIRECTORY))
-            await _finishes("sync", FIRST_CALL_MAX_S, writer.sync_directory(DIRECTORY))
+            sync = _sync_save(writer) if change is _save else writer.sync_directory(DIRECTORY)
+            await _finishes("sync", FIRST_CALL_MAX_S, sync)
             await _work_beside([writer, *colleagues], chance)
             await _finishes("snapshot", SNAPSHOT_MAX_S, _snapshot(colleagues[0], ELSEWHERE))
             setting = colleagues[1].vfs.core.meta.call(SetVolume(ROOT, Settings(bytes_max=0)))
