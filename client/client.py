@@ -222,9 +222,14 @@ class Client:
 
     def _check_saved(self) -> None:
         if self._salvage is not None and self._salvage.failure:
-            raise TideError(Code.DEVICE_ERROR, self._salvage.failure)
+            detail = self._salvage.failure
+            if self.journals is not None and self.journals.own.unsaved:
+                detail += ". The journal retains the buffered ones: free space, and mount again"
+            raise TideError(Code.DEVICE_ERROR, detail)
 
     async def _close(self) -> None:
+        if self._salvage is not None:
+            self._salvage.save_again(self.tasks)
         try:
             await self.vfs.close()
             if self.disconnection is not None:
@@ -254,6 +259,8 @@ class Client:
             self.tasks.cancel_scope.cancel()
 
     async def _close_journal(self) -> None:
+        if self._salvage is not None:  # the outcome decides what the journal retains
+            await self._salvage.wait_saved()
         try:
             is_removed = self.journals is not None and await self.journals.own.close()
         except TideError as error:

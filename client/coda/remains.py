@@ -112,7 +112,7 @@ async def tidy_journals(
     if this mount is killed."""
     for files, contents in journals:
         position = in_flight.buffered(files.id).position
-        if contents.unsent(position) or contents.is_damaged:
+        if contents.unsent(position) or contents.unsaved() or contents.is_damaged:
             in_flight.set_buffered(files.id, Buffered(position, is_outdated=True))
             in_flight.commit()
         else:

@@ -71,9 +71,12 @@ class Surroundings(msgspec.Struct, array_like=True, tag=2):
 
 
 class SentMark(msgspec.Struct, array_like=True, tag=3):
-    """The changes before this position are applied, or saved for `tidefs salvage`."""
+    """The changes before this position are applied, or saved for `tidefs salvage`. The exceptions
+    are those that a mark lists as ``unsaved``, until a later one lists them as ``settled``."""
 
     position: int
+    unsaved: tuple[int, ...] = ()
+    settled: tuple[int, ...] = ()
 
 
 class Renumbering(msgspec.Struct, array_like=True, tag=4):

@@ -30,6 +30,7 @@ from .entries import (
 
 INCOMPLETE = "the journal lacks an earlier change, after a power loss or damage to the local disk"
 MAY_BE_OLD = "the machine has lost power, and its program may have synced newer data of the file"
+UNSAVED = "an earlier mount could neither apply it nor save it on the local disk"
 
 
 class _WrittenFile(NamedTuple):
@@ -58,6 +59,7 @@ class JournalContents:
     partial: set[int] = field(default_factory=set)
     gaps: list[int] = field(default_factory=list)
     strays: dict[int, Record] = field(default_factory=dict)
+    unsaved_positions: set[int] = field(default_factory=set)
     is_damaged: bool = False
     """Whether a segment ends in an incomplete or damaged entry."""
 
@@ -80,6 +82,15 @@ class JournalContents:
                 record.detached = _joined(pieces)
                 if record.position in self.partial:
                     interrupted.add(record.result.inode)
+        return records
+
+    def unsaved(self) -> list[Record]:
+        """The lost changes that only the journal has. Later changes may have been applied, so these
+        must not be."""
+        records = [self.records[at] for at in sorted(self.unsaved_positions & self.records.keys())]
+        for record in records:
+            if record.request is None:
+                record.detached = _joined(record.pieces)
         return records
 
     def renumber(self, numbers: Mapping[int, int]) -> None:
@@ -158,6 +169,8 @@ def _apply(contents: JournalContents, entry: JournalEntry) -> None:
             contents.sent = max(contents.sent, entry.sent)
         case SentMark():
             contents.sent = max(contents.sent, entry.position)
+            contents.unsaved_positions.update(entry.unsaved)
+            contents.unsaved_positions.difference_update(entry.settled)
         case Renumbering():
             contents.renumber(dict(entry.numbers))
 

@@ -27,7 +27,7 @@ from ..salvage.store import EntrySource
 from ..servers.interface import MetaServers
 from ..vfs.core import Core
 from .directory import JournalFiles
-from .reader import JournalContents, drop_stored_data, load
+from .reader import UNSAVED, JournalContents, drop_stored_data, load
 
 log = logging.getLogger(__name__)
 
@@ -121,17 +121,22 @@ class JournalRecovery:
             contents.renumber({inode: offline.to_remote(inode) for inode in contents.seen})
         entries = _Entries(contents.places())
         async with self._open_core(entries) as (core, history):
-            unsaved = core.salvage.unsaved_writes
             resumed = None
             if contents.start is None or contents.start.author.history == history:
                 await _wait_for_tails(core.meta, contents)
                 resumed = await _resume(core.meta, files.id)
             records = contents.unsent(0 if resumed is None else resumed.progress.position)
+            unsaved = contents.unsaved()
+            if resumed is not None:
+                names = await _names(core.meta, contents, [*unsaved, *records])
+                entries.known.update(names | entries.known)
+            for record in unsaved:
+                core.salvage.add(record.for_salvage(TideError(Code.DEVICE_ERROR, UNSAVED)))
+            await core.salvage.wait_saved()
             if resumed is None:
                 for record in records:
                     core.salvage.add(record.for_salvage(TideError(Code.DEVICE_ERROR, UNKNOWN)))
             else:
-                entries.known.update(await _names(core.meta, contents, records) | entries.known)
                 is_exact = bool(contents.start and contents.start.page_cache == files.page_cache)
                 is_exact &= not contents.is_damaged
                 drop_stored_data(records, resumed.progress, is_exact=is_exact)
@@ -143,7 +148,7 @@ class JournalRecovery:
                 cause = TideError(Code.DEVICE_ERROR, DAMAGED)
                 core.salvage.add(LostChange(0, "earlier mount", cause))
             await core.salvage.wait_saved()
-            if core.salvage.unsaved_writes > unsaved:
+            if core.salvage.lacks_changes:
                 raise TideError(Code.NO_SPACE, "lost changes cannot be saved on the local disk")
             await files.remove_durably()
             with suppress(TideError):  # the servers then forget the log after a year

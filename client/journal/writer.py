@@ -4,6 +4,9 @@ A file that gets more than JOURNAL_STREAM_BYTES for one batch is a *stream*. Its
 stays in memory, because copying it would slow each large transfer. Its writer learns of this
 process's end from its next call. The journal *catches up* before a close(2), and before any other
 buffered change, which must not survive without the data that preceded it.
+
+A lost or parked change that the salvage store cannot write stays in the journal, for the next mount
+to save. Meanwhile the journal takes no further changes, because none could be erased.
 """
 
 import logging
@@ -21,6 +24,7 @@ from ...fs.ports.clock import Clock
 from ..cache.intervals import IntervalSet
 from ..frames import FrameFile
 from ..modlog.log import Record, WriteBackLog
+from ..salvage.changes import Salvage
 from ..servers.interface import LockOwner
 from .directory import JournalFiles
 from .entries import (
@@ -77,8 +81,16 @@ class JournalWriter:
         """The ranges that the journal lacks, for the records in ``streams``."""
         self._locked: dict[LockOwner, set[int]] = {}
         """The files that each process has had locked since the log was empty."""
+        self._unapplied: dict[int, int] = {}
+        """The positions of the changes that are on their way to salvage, each with the inode if its
+        data is parked, and otherwise 0."""
+        self.unsaved: dict[int, int] = {}
+        """Those of them that are retained."""
+        self._marked: set[int] = set()
+        """The positions that the stored marks list as unsaved."""
 
-    def attach(self, changes: WriteBackLog, last_seen: LastSeen) -> None:
+    def attach(self, changes: WriteBackLog, last_seen: LastSeen, salvage: Salvage) -> None:
+        self._salvage = salvage
         self._log = changes
         self._last_seen = last_seen
         changes.on_renumber.append(self._renumber)
@@ -86,7 +98,7 @@ class JournalWriter:
     # --- space
 
     def prepare(self, length: int = 0) -> bool:
-        if self._is_closed or self._sent < self._broken_until:
+        if self._is_closed or self._sent < self._broken_until or self._retains():
             return False
         if self.trouble and self._clock.monotonic_ns() < self._retry_ns:
             return False
@@ -105,6 +117,8 @@ class JournalWriter:
 
     def check(self) -> None:
         """Somebody may delete the files. No change is then buffered until the log is sent."""
+        if self.unsaved and not self._retains():
+            self.erase()
         if self._file is None or self._is_deleted:
             return
         disk = self.files.disk
@@ -272,17 +286,52 @@ class JournalWriter:
 
     # --- changes that have left the log
 
-    def sent(self) -> None:
+    def unapplied(self, record: Record, *, is_parked: bool = False) -> None:
+        self._unapplied[record.position] = record.result.inode if is_parked else 0
+
+    def unparked(self, inode: int) -> None:
+        self._unapplied = {at: file for at, file in self._unapplied.items() if file != inode}
+        if inode in self.unsaved.values():
+            self.unsaved = {at: file for at, file in self.unsaved.items() if file != inode}
+            self._mark()
+
+    def sent(self) -> bool:
         taken = self._log.taken
         if taken == self._sent or self._file is None:
-            return
+            return False
         self._sent = taken
         self._forget_taken()
-        self._append(SentMark(taken))
+        if self._unapplied or self.unsaved:
+            left = {at: self._unapplied.pop(at) for at in list(self._unapplied) if at < taken}
+            self.unsaved = self.unsaved | left if self._salvage.lacks_changes else {}
+            self._mark()
+            if self.unsaved:
+                self.is_ready = False
+                return bool(left)
+        else:
+            self._append(SentMark(taken))
         with suppress(TideError):  # ``erase`` tries again
             while len(self._segments) > 1 and self._segments[1][1] <= taken:
                 self.files.remove_segment(self._segments[0][0])
                 self._segments.popleft()
+        return False
+
+    def _mark(self) -> None:
+        unsaved = set(self.unsaved)
+        added, settled = sorted(unsaved - self._marked), sorted(self._marked - unsaved)
+        if self._append(SentMark(self._sent, tuple(added), tuple(settled))):
+            self._marked = unsaved
+
+    def _retains(self) -> bool:
+        """Whether any change is ``unsaved``. Releases them if the salvage store has caught up."""
+        if self.unsaved and not self._salvage.lacks_changes:
+            self.unsaved = {}
+            self._mark()
+        return bool(self.unsaved)
+
+    async def sync(self) -> None:
+        with suppress(TideError):  # ``close`` tries again
+            await self.files.sync()
 
     def _forget_taken(self) -> None:
         taken = self._log.taken
@@ -301,7 +350,7 @@ class JournalWriter:
         self._forget_taken()
 
     def erase(self) -> None:
-        if self._sent < self._log.end or self._file is None:
+        if self._sent < self._log.end or self._file is None or self.unsaved:
             return
         self._file.close()
         self._file = None
@@ -322,18 +371,19 @@ class JournalWriter:
     def discard(self) -> None:
         """Remove the journal of an empty log, because a successor has taken over."""
         with suppress(TideError):  # the next mount removes it
-            if self.files.is_locked and self._sent >= self._log.end:
+            if self.files.is_locked and self._sent >= self._log.end and not self._retains():
                 self.files.remove()
 
     async def close(self) -> bool:
-        """Remove the journal if all changes are sent, and return True. Otherwise put it on stable
-        storage for the next mount. Raises TideError."""
+        """Remove the journal if all changes are sent or saved, and return True. Otherwise put it on
+        stable storage for the next mount. Raises TideError."""
+        retains = self._retains()
         file = self._file
         self._file = None
         self.is_ready = False
         self._is_closed = True
         try:
-            if self._sent >= self._log.end:
+            if self._sent >= self._log.end and not retains:
                 if self.files.is_locked:
                     await self.files.remove_durably()
                 return True

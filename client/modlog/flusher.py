@@ -221,8 +221,8 @@ class Flusher:
         if self._transmission.replay is not None:
             await self._transmission.wait_saved(self._transmission.replay)
         # Only now, when each change that has left the log is applied or saved.
-        if self._journal is not None and self._sender.log:
-            self._journal.sent()
+        if self._journal is not None and self._sender.log and self._journal.sent():
+            await self._journal.sync()  # after the next batch, the servers count them as sent
 
     async def _move_to_new_log(self, error: TideError) -> None:
         """Move the changes of a log that the servers have forgotten to a new log, in which new

@@ -4,6 +4,7 @@ from collections.abc import Collection
 from typing import TYPE_CHECKING, Protocol
 
 from ...fs.codec import Buffer
+from ..salvage.changes import Salvage
 from .log import Record, WriteBackLog
 
 if TYPE_CHECKING:
@@ -22,7 +23,7 @@ class Journaling(Protocol):
     def streams(self) -> Collection[int]:
         """The files with buffered data that is only in memory. Always the same object."""
 
-    def attach(self, changes: WriteBackLog, last_seen: LastSeen) -> None:
+    def attach(self, changes: WriteBackLog, last_seen: LastSeen, salvage: Salvage) -> None:
         """Must precede all other calls."""
 
     def prepare(self, length: int = 0) -> bool:
@@ -40,8 +41,17 @@ class Journaling(Protocol):
     def catch_up(self, inode: int = 0) -> bool:
         """Store the data of one of the ``streams``; 0: of all."""
 
-    def sent(self) -> None:
-        """Note the changes that have left the log."""
+    def unapplied(self, record: Record, *, is_parked: bool = False) -> None:
+        """Note a change that goes to salvage. The journal retains it while that lacks changes."""
+
+    def unparked(self, inode: int) -> None:
+        """Note that the parked data of a file is stored, or that nobody misses it."""
+
+    def sent(self) -> bool:
+        """Note the changes that have left the log. Returns whether it retains some of them."""
+
+    async def sync(self) -> None:
+        """Try to put the journal on stable storage."""
 
     def hand_over(self) -> None:
         """Note that the offline log has taken all changes. They stay in the journal until ``sent``
@@ -52,4 +62,4 @@ class Journaling(Protocol):
         """Whether the journal has each change of the log, with all its data."""
 
     def erase(self) -> None:
-        """Delete all stored changes, if the log is empty."""
+        """Delete all stored changes, if the log is empty and none is retained."""

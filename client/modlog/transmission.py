@@ -26,6 +26,7 @@ from ..servers.known_access import KnownAccess
 from .aftermath import Aftermath
 from .decisions import Detach, Drop, MakeCopy, Merge, Send, Write
 from .in_place_sync import InPlaceSyncs
+from .journaling import Journaling
 from .log import Detached, EntryKey, LoggedCloses, Record, SentBatch, Stage, Staged, WriteBackLog
 from .sender import BatchSender
 from .single_flight import end_if_stopped
@@ -165,6 +166,7 @@ class Transmission:
         mispredicted: Mispredicted,
         uses_space: Callable[[], None],
         access: KnownAccess,
+        journal: Journaling | None,
         *,
         only_whole_files: bool,
     ) -> None:
@@ -190,6 +192,7 @@ class Transmission:
         self._mispredicted = mispredicted
         self._uses_space = uses_space
         self._access = access
+        self._journal = journal
         access.on_change.append(self._access_changed)
         self._only_whole_files = only_whole_files
         self._in_doubt: _Batch | None = None
@@ -434,7 +437,11 @@ class Transmission:
     def park(self, inode: int, error: TideError) -> list[Record]:
         """See ``WriteBackLog.park``."""
         self.begin_replay()
-        return self._log.park(inode, error)
+        records = self._log.park(inode, error)
+        if self._journal is not None:
+            for record in records:
+                self._journal.unapplied(record, is_parked=True)
+        return records
 
     def begin_replay(self) -> Replay:
         if self.replay is None:
@@ -582,6 +589,8 @@ class Transmission:
         self._notify(replay.dropped(record, cause))
         if cause is not None:
             self._users.lost(record, cause)
+            if self._journal is not None:
+                self._journal.unapplied(record)
 
     def _after_batch(self, differ: set[int], incomplete: set[int]) -> None:
         """``differ``: the inodes that are not as predicted. Applications see the predictions until

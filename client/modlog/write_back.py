@@ -534,8 +534,10 @@ class WriteBack:
         self._budgets.void()
         return self.is_any
 
-    def unpark(self, inode: int) -> None:
+    def unpark(self, inode: int, *, is_lost: bool) -> None:
         """Record that the parked data of a file is stored or dropped."""
+        if self._journal is not None and not is_lost:
+            self._journal.unparked(inode)
         self._log.unpark(inode)
         self._space.is_wrong = True
         self._schedule.wake()
@@ -597,6 +599,7 @@ def new_write_back(
         mispredicted,
         space.refresh,
         access,
+        journal,
         only_whole_files=only_whole_files,
     )
 

@@ -86,7 +86,7 @@ def read_left(path: Path) -> JournalBatch | None:
     except FileNotFoundError:  # a mount has just sent it
         return None
     contents = reader.read_journal(segments)
-    records = contents.unsent()
+    records = [*contents.unsaved(), *contents.unsent()]
     if not (records or contents.is_damaged):
         return None
     changes, data = _saved(contents, records)

@@ -90,6 +90,10 @@ class Salvage(Protocol):
     def unsaved_writes(self) -> int:
         """The number of changes whose data could not be saved."""
 
+    @property
+    def lacks_changes(self) -> bool:
+        """Whether the disk has refused a change that is lost or still waits, and lacks it now."""
+
     def is_discarded(self, inodes: Collection[int]) -> bool:
         """Whether changes of these inodes were recorded, and the user has discarded them all."""
 
@@ -104,6 +108,7 @@ class NoSalvage:
     """Implements ``Salvage`` for a caller that retains what it writes."""
 
     unsaved_writes = 0
+    lacks_changes = False
 
     def add(self, change: LostChange) -> None:
         pass

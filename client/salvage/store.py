@@ -97,6 +97,7 @@ class SalvageStore:
         self._writer = f"{ports.clock.wall_ns():016x}{ports.randomness.bytes(4).hex()}"
         self._batches = 0
         self._unsaved = 0
+        self._unsaved_waiting: set[int] = set()
         self._disk_error = ""
         self._retained: list[_Unsaved] = []
         """The batches for ``save_again``."""
@@ -269,6 +270,11 @@ class SalvageStore:
         text = f"{what} could not be saved on the local disk ({self._disk_error})"
         return text if self._unsaved else ""
 
+    @property
+    def lacks_changes(self) -> bool:
+        """See ``Salvage``."""
+        return bool(self._unsaved or self._unsaved_waiting)
+
     def save_again(self, tasks: trio.Nursery) -> None:
         """Start another attempt for the changes in ``failure``."""
         if self._retained and not self.is_saving:
@@ -320,6 +326,8 @@ class SalvageStore:
                         await self._save_retained(job)
                     elif job.inode in self._waiting:
                         await self._end_waiting(job.inode)
+                    else:
+                        self._unsaved_waiting.discard(job.inode)
         finally:
             self._saved = None
             self._places = {}
@@ -342,6 +350,8 @@ class SalvageStore:
         except TideError as error:
             if pending.waiting in self._waiting:  # a part of the file would count as a loss
                 await self._end_waiting(pending.waiting)
+            if pending.waiting:
+                self._unsaved_waiting.add(pending.waiting)
             recorded = [RecordedChange(change, batch, None) for change in batch.changes]
             self._failed(recorded, error)
             retained_bytes = sum(one.pending.data_bytes for one in self._retained)
@@ -451,6 +461,10 @@ class StoredSalvage:
     @property
     def unsaved_writes(self) -> int:
         return self._store.unsaved_writes
+
+    @property
+    def lacks_changes(self) -> bool:
+        return self._store.lacks_changes
 
     def is_discarded(self, inodes: Collection[int]) -> bool:
         return self._store.is_discarded(inodes)

@@ -119,7 +119,7 @@ class Core:
         users = self.write_back_users = CoreWriteBackUsers(self.host, self.salvage, journal_id)
         self._assemble_caches(environment, file_cache)
         if self.journal is not None:
-            self.journal.attach(self.changes, users.last_seen)
+            self.journal.attach(self.changes, users.last_seen, self.salvage)
         self._assemble_write_back(environment, file_cache, users)
         self._assemble_file_io(environment, file_cache, users)
         self._assemble_coherence(file_cache)

@@ -219,14 +219,14 @@ class ParkedData:
                 log.warning("the last writes to inode %d are lost: %s", file.inode, error)
                 self._writer.save(file, error)
             await self._writer.committer.discard(file)
-            self._end()
+            self._end(is_lost=error is not None)
             self._metadata.mispredicted([file.inode], error)
 
-    def _end(self) -> None:
+    def _end(self, *, is_lost: bool = False) -> None:
         self._file.parked = None
         self._file.writes.clear_failure()
         self._backend.salvage.withdraw(self._file.inode)
-        self._backend.write_back.unpark(self._file.inode)
+        self._backend.write_back.unpark(self._file.inode, is_lost=is_lost)
         self.over.set()
 
 

@@ -83,6 +83,11 @@ def test_a_journal_without_unsent_changes_is_not_shown():
     assert not notices(caches())
 
 
+def test_a_lost_change_that_only_the_journal_has_is_shown():
+    journal(SentMark(2, unsaved=(1,))).unlock()
+    assert "1 unsent change" in " ".join(notices(caches()))
+
+
 @pytest.mark.parametrize(
     ("change", "said"),
     [

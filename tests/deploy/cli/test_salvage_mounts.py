@@ -124,6 +124,20 @@ def test_a_lost_write_is_saved_once_the_local_disk_accepts_it(machine):
     assert follow_the_advice(machine) == {"files/d/report": b"precious"}
 
 
+def test_a_lost_write_stays_in_the_journal_until_a_mount_can_save_it(machine):
+    for directory in ("cache", "cache/tidefs", "cache/tidefs/+journals"):
+        machine.user("mkdir", "-p", "-m", "700", directory)
+    machine.user("chmod", "500", "cache/tidefs")
+    lose_a_write(machine, "strict")
+    done = machine.tidefs("umount", "mnt", check=False)
+    assert (done.returncode, "The journal retains" in done.stderr) == (Exit.FAILURE, True)
+    assert "unsent change" in status(machine)
+    machine.user("chmod", "700", "cache/tidefs")
+    machine.tidefs("mount", "cluster", "mnt")
+    machine.tidefs("umount", "mnt")
+    assert follow_the_advice(machine) == {"files/d/report": b"precious"}
+
+
 def test_the_next_mount_ends_the_session_of_a_killed_one(machine):
     def sessions():
         listed = json.loads(machine.tidefs("clients", "list", "cluster", "--json").stdout)

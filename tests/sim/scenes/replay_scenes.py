@@ -21,10 +21,12 @@ REWRITE = os.O_WRONLY | os.O_TRUNC
 class Store(SalvageStore):
     """The real store, which also lists what it receives. Its disk can be slow or full."""
 
+    is_full = False
+
     def __init__(self, ports):
         super().__init__(ports, lambda: "/")
         self.changes, self.disk = [], ports.disk
-        self.may_write, self.is_full = trio.Event(), False
+        self.may_write = trio.Event()
         self.may_write.set()
 
     def add(self, tasks, change):

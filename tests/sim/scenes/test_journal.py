@@ -10,9 +10,11 @@ from tidefs.client.journal.directory import JOURNALS
 from tidefs.client.modlog import log
 from tidefs.client.salvage.changes import Outcome
 from tidefs.client.vfs.interface import NewAttributes
-from tidefs.fs.limits import JOURNAL_STREAM_BYTES, KIB, MIB
+from tidefs.fs.errors import Code
+from tidefs.fs.limits import GIB, JOURNAL_STREAM_BYTES, KIB, MIB
 from tidefs.fs.messages.modlog import BeginLog, ResumeJournal
 
+from ..harness import compose
 from ..harness.stage import play
 from .outage_scenes import (
     APPEND,
@@ -23,12 +25,15 @@ from .outage_scenes import (
     buffering,
     contents,
     cut_off,
+    error_of,
     line,
+    outage,
     save,
     tree_of,
     write,
 )
-from .replay_scenes import copies, mode_of, stores
+from .replay_scenes import Store, copies, fill_disks, mode_of, stores
+from .scene_steps import until
 
 __all__ = ["stores"]
 
@@ -406,5 +411,123 @@ def test_the_last_overwrite_of_a_closed_database_survives_a_power_loss_after_a_s
         await sync_disk(disk_of(stage))
         stage.kill("c0")
         assert (await contents(await remount(stage, power_loss="seed"), A))[:3] == b"new"
+
+    play(scene)
+
+
+PRECIOUS = b"p" * 300 * KIB
+
+
+async def lose_unsaved(stage, stores, mode="strict"):
+    """A new file is lost with its directory while the record cannot be written. A removal follows
+    it in the log. Later changes are applied."""
+    user, other = await buffering(stage, mode), await stage.mount("c1")
+    await user.entries((b"1",))
+    await save(user, (b"1", b"lease"), b"")
+    await user.unlink((b"1", b"lease"))
+    await user.sync_directory(())
+    stores[0].is_full = True
+    async with outage(stage):
+        await save(user, (b"1", b"report"), PRECIOUS)
+        await user.unlink(B)
+        await other.rmdir((b"1",))
+    await user.vfs.core.write_back.flush()
+    assert stores[0].failure
+    await save(user, (b"later",), b"applied")
+    await trio.sleep(3)
+    return user, other
+
+
+def saved_data(store):
+    return b"".join(data for change in store.changes for _, data in change.pieces)
+
+
+@pytest.fixture
+def clients(stores, monkeypatch):
+    """The clients, in the order of the mounts."""
+    found, opened = [], compose.open_client
+
+    async def noting(*arguments, **options):
+        found.append(await opened(*arguments, **options))
+        return found[-1]
+
+    monkeypatch.setattr(compose, "open_client", noting)
+    return found
+
+
+@pytest.mark.parametrize("mode", ["strict", "afs"])
+@pytest.mark.parametrize("end", ["unmount", "kill", "power loss"])
+def test_the_next_mount_saves_what_a_full_disk_has_refused(mode, end, stores, clients):
+    async def scene(stage):
+        _, other = await lose_unsaved(stage, stores, mode)
+        if end == "unmount":
+            assert await error_of(clients[0].close()) is Code.DEVICE_ERROR
+        else:
+            stage.kill("c0")
+        await remount(stage, mode, power_loss="seed" * (end == "power loss"))
+        assert saved_data(stores[2]) == PRECIOUS
+        assert stores[2].listed()[-1] == (Outcome.LOST, "unlink")
+        tree = await tree_of(other)
+        assert (B in tree, tree[b"later",]) == (True, b"applied")
+
+    play(scene)
+
+
+def test_unsaved_changes_outlast_a_mount_whose_disk_is_still_full(stores, monkeypatch):
+    async def scene(stage):
+        await lose_unsaved(stage, stores)
+        stage.kill("c0")
+        with monkeypatch.context() as patch:
+            patch.setattr(Store, "is_full", True)
+            await stage.mount("c0", keeps_disk=True)
+            assert stores[2].failure
+            stage.kill("c0")
+        await remount(stage)
+        assert saved_data(stores[3]) == PRECIOUS
+
+    play(scene)
+
+
+@pytest.mark.parametrize("is_unmounted", [False, True])
+def test_the_journal_gives_up_lost_changes_once_they_are_saved(is_unmounted, stores, clients):
+    async def scene(stage):
+        user, _ = await lose_unsaved(stage, stores)
+        stores[0].is_full = False
+        if is_unmounted:
+            await error_of(clients[0].close())
+        else:
+            stores[0].save_again(stage.nursery)
+            await stores[0].wait_saved()
+            await save(user, (b"buffered",), b"again")
+            assert user.vfs.core.changes.count
+            await user.vfs.core.write_back.flush()
+            stage.kill("c0")
+        assert not stores[0].failure
+        await remount(stage)
+        assert not stores[2].changes
+
+    play(scene)
+
+
+@pytest.mark.parametrize(
+    ("mode", "path", "is_stored"),
+    [*((mode, (b"new",), False) for mode in MODES), ("strict", A, False), ("strict", A, True)],
+)
+def test_the_journal_has_parked_data_that_a_full_disk_has_refused(mode, path, is_stored, stores):
+    async def scene(stage):
+        user = await buffering(stage, mode, size=40 * KIB)
+        fill_disks(stage)
+        await trio.sleep(1)  # a chunkserver caches its free space
+        stores[0].is_full = True
+        await (write(user, A, PRECIOUS, APPEND) if path == A else save(user, path, PRECIOUS))
+        await user.unlink(B)
+        await user.vfs.core.write_back.flush()
+        assert user.vfs.core.changes.parked
+        if is_stored:
+            stage.cluster.chunkservers[0].disk.capacity_bytes += 2 * GIB
+            await until(lambda: not user.vfs.core.changes.parked)
+        stage.kill("c0")
+        await remount(stage, mode)
+        assert saved_data(stores[1]) == (b"" if is_stored else PRECIOUS)
 
     play(scene)
