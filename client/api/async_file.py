@@ -5,7 +5,7 @@ import io
 import logging
 import operator
 import os
-from collections.abc import AsyncIterator, Awaitable, Buffer, Callable, Sequence
+from collections.abc import AsyncIterator, Awaitable, Buffer, Callable
 from contextlib import AbstractContextManager, asynccontextmanager
 from functools import partial
 
@@ -13,12 +13,14 @@ import trio
 
 from ...fs import codec
 from ...fs.errors import Code, TideError
+from ...fs.ids import ROOT
 from ...fs.limits import (
     API_REQUEST_MAX_BYTES,
     API_STREAM_MIN_BYTES,
     FILE_MAX_BYTES,
     INLINE_MAX_BYTES,
 )
+from ..salvage.changes import LostChange
 from ..servers.future import settled
 from ..vfs.files import KEEP_SIZE, PUNCH_HOLE
 from ..vfs.interface import NewAttributes
@@ -95,6 +97,8 @@ class AsyncFile(trio.abc.AsyncResource):
         self._position = self._file.size if self._appends else 0
         self._has_ended = trio.Event()
         self._failure: TideError | None = None
+        self._last_writes: list[tuple[int, bytes]] = []
+        """What a ``RawFile`` has accepted where no call could wait, each with its offset."""
         cluster.resources[self] = None
         if self.is_writable:
             self._fence.bind(self, entirely=True)
@@ -117,12 +121,15 @@ class AsyncFile(trio.abc.AsyncResource):
         self._check(writes=True)
         with self._storing():
             async with self._cluster.changing(self._inode), self._fence.changing(self):
-                core = self._vfs.core
-                if (self._appends or core.mode.write_through) and core.locks.in_doubt():
-                    await renew_session(self._vfs)  # these writes would fail with an expired one
+                await self._renew_session()
                 self._check()
                 self._fence.bind(self, entirely=self._is_atomic)
                 yield
+
+    async def _renew_session(self) -> None:
+        core = self._vfs.core
+        if (self._appends or core.mode.write_through) and core.locks.in_doubt():
+            await renew_session(self._vfs)  # these writes would fail with an expired one
 
     # --- at an offset
 
@@ -266,13 +273,13 @@ class AsyncFile(trio.abc.AsyncResource):
             del self._cluster.resources[self]
             raise os_error(failure, self.name)
 
-    def _start_closing(self, writes: Sequence[tuple[int, bytes]] = ()) -> None:
-        """Close in the background, after these last ``writes`` (offset, data)."""
+    def _start_closing(self, writes: list[tuple[int, bytes]] | None = None) -> None:
+        """Close in the background, after these last ``writes``, which leave their list."""
         if not self.closed:
             self.closed = True
-            self._tree.nursery.start_soon(self._close, writes)
+            self._tree.nursery.start_soon(self._close, writes or [])
 
-    async def _close(self, writes: Sequence[tuple[int, bytes]]) -> None:
+    async def _close(self, writes: list[tuple[int, bytes]]) -> None:
         """A failure is reported at once, since the release would wait for the servers again. A lack
         of space is reported after the release, which drops the refused data from the file's size.
         The file remains among the resources until a caller has received the failure."""
@@ -282,6 +289,7 @@ class AsyncFile(trio.abc.AsyncResource):
                 await self._flush(writes)
             except TideError as error:
                 self._failure = error
+                self._save_last_writes(error)
                 if error.code not in (Code.OVER_QUOTA, Code.NO_SPACE):
                     self._has_ended.set()
             else:
@@ -293,14 +301,29 @@ class AsyncFile(trio.abc.AsyncResource):
             self._fence.closed(self)
             self._has_ended.set()
 
-    async def _flush(self, writes: Sequence[tuple[int, bytes]]) -> None:
+    async def _flush(self, writes: list[tuple[int, bytes]]) -> None:
         async with self._cluster.changing(self._inode):
-            for offset, data in writes:
+            while writes:
+                offset, data = writes[0]
                 async with self._fence.changing(self):
+                    await self._renew_session()
                     self._fence.bind(self, entirely=True)
                     await self._write(offset, memoryview(data))
+                del writes[:1]
             await settled(self._vfs.flush(self._handle, PROCESS))
         await self._finish_appending()
+
+    def _save_last_writes(self, cause: TideError) -> dict[bytes, int]:
+        """Give up the ``_last_writes``. Returns their number of bytes, by the path of the file."""
+        pieces = self._last_writes[:]
+        self._last_writes.clear()
+        if not pieces or self._is_atomic:
+            return {}
+        core = self._vfs.core
+        size = max(self._file.size, *(offset + len(data) for offset, data in pieces))
+        core.salvage.add(LostChange(self._inode, "write", cause, pieces, size))
+        (path,) = self._cluster.vfs.core.metadata.names.paths([self._inode], ROOT)
+        return {path: sum(len(data) for _, data in pieces)}
 
     async def _finish_appending(self) -> None:
         if self._appends:  # a process that stops now must not hold the append lock

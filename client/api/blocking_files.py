@@ -4,8 +4,9 @@ import errno
 import io
 import operator
 import os
+import threading
 from collections import deque
-from collections.abc import Buffer
+from collections.abc import Awaitable, Buffer, Callable
 from types import TracebackType
 from typing import IO, Any, Self, cast
 
@@ -134,8 +135,9 @@ class RawFile(io.RawIOBase):
         self._file = file
         self._position = file.tell()
         self._needs_flush = False
-        self._last_writes: list[tuple[int, bytes]] = []
-        """What a finalizer has flushed in the loop's thread, where no call can wait."""
+        self._last_writes = file._last_writes
+        self._closer: int | None = None
+        """The thread that has called ``hold``."""
 
     def __repr__(self) -> str:
         return f"<tidefs.RawFile name={self.name!r} mode={self.mode!r}>"
@@ -145,6 +147,10 @@ class RawFile(io.RawIOBase):
             origin = " that the parent process has opened" if self._loop.is_inherited else ""
             raise ValueError(f"I/O operation on closed file{origin}")
         return self._file
+
+    def _run[T](self, function: Callable[..., Awaitable[T]], *arguments: object) -> T:
+        self.send_last_writes()
+        return self._loop.run(function, *arguments)
 
     @property
     def is_unreachable(self) -> bool:
@@ -162,30 +168,29 @@ class RawFile(io.RawIOBase):
         return True
 
     def readinto(self, buffer: Buffer, /) -> int:
-        count = self._loop.run(self._opened().readinto_at, self._position, buffer)
+        count = self._run(self._opened().readinto_at, self._position, buffer)
         self._position += count
         return count
 
     def readall(self) -> bytes:
-        data = self._loop.run(self._opened().read_at, self._position)
+        data = self._run(self._opened().read_at, self._position)
         self._position += len(data)
         return data
 
     def write(self, data: Buffer, /) -> int:
         file = self._opened()
         count = view_of(data).nbytes
-        if self._loop.is_current_thread:
+        if self._loop.is_current_thread or self._closer == threading.get_ident():
             self._last_writes.append((self._position, bytes(view_of(data))))
             self._position += count
         else:
-            self.send_last_writes()
-            self._position = self._loop.run(file.write_at, self._position, data)
+            self._position = self._run(file.write_at, self._position, data)
         self._needs_flush = not isinstance(file, AsyncStagedFile)
         return count
 
     def send_last_writes(self) -> None:
-        """Make the writes for which a finalizer could not wait."""
-        while self._last_writes:
+        """Make the writes that could not wait."""
+        while self._last_writes and not self._loop.is_current_thread:
             self._loop.run(self._file.write_at, *self._last_writes.pop(0))
 
     def flush(self) -> None:
@@ -193,8 +198,7 @@ class RawFile(io.RawIOBase):
         if self._needs_flush and self._connection.is_usable and not self._loop.is_current_thread:
             self._needs_flush = False
             try:
-                self.send_last_writes()
-                self._loop.run(file.flush)
+                self._run(file.flush)
             except BaseException:
                 self._needs_flush = True
                 raise
@@ -202,22 +206,22 @@ class RawFile(io.RawIOBase):
     def seek(self, offset: int, whence: int = os.SEEK_SET, /) -> int:
         file = self._opened()
         if whence in (os.SEEK_DATA, os.SEEK_HOLE):
-            self._position = self._loop.run(file.seek, offset, whence)
+            self._position = self._run(file.seek, offset, whence)
             return self._position
         size = self.stat().st_size if whence == os.SEEK_END else 0
         self._position = seek_target(offset, whence, self._position, size, self.name)
         return self._position
 
     def truncate(self, size: int | None = None, /) -> int:
-        return self._loop.run(self._opened().truncate, self._position if size is None else size)
+        return self._run(self._opened().truncate, self._position if size is None else size)
 
     def stat(self) -> Stat:
         """The current attributes."""
-        return self._loop.run(self._opened().stat)
+        return self._run(self._opened().stat)
 
     def fsync(self) -> None:
         """Put all written data on stable storage on every replica."""
-        self._loop.run(self._opened().fsync)
+        self._run(self._opened().fsync)
 
     def close(self) -> None:
         if self.closed:
@@ -227,6 +231,19 @@ class RawFile(io.RawIOBase):
         if isinstance(self._file, AsyncStagedFile):
             return  # it waits for ``commit`` or ``discard``
         self._connection.remove_file(self)
+        if self._closer != threading.get_ident():
+            self.release()
+
+    def hold(self) -> Callable[[], None] | None:
+        """Let this thread write and close without the servers, until it calls the result. A staged
+        file needs none of that."""
+        if isinstance(self._file, AsyncStagedFile):
+            return None
+        self._closer = threading.get_ident()
+        return self.release
+
+    def release(self) -> None:
+        """Make the last writes, and close the file in the client."""
         self._loop.call_soon(self._file._start_closing, self._last_writes)
         if not self._loop.is_current_thread:
             self._loop.run(self._file.aclose)

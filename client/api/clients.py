@@ -79,7 +79,8 @@ class Clients:
 
     def unsent_paths(self) -> list[bytes]:
         """The last known paths of the files with such bytes."""
-        unsent = (client.vfs.unsent(ROOT) for client in self._by_mode.values())
+        names = self.own.vfs.core.metadata.names.places()
+        unsent = (client.vfs.unsent(ROOT, names) for client in self._by_mode.values())
         return [path for files in unsent for path in files.paths]
 
     @property

@@ -11,7 +11,7 @@ import weakref
 from collections.abc import Callable
 from contextlib import AbstractAsyncContextManager, suppress
 from functools import cache, partial
-from typing import TYPE_CHECKING, Any, NamedTuple, Protocol
+from typing import TYPE_CHECKING, Any, NamedTuple, Protocol, runtime_checkable
 
 import trio
 
@@ -43,6 +43,13 @@ class Reopener(Protocol):
         ...
 
     def __call__(self) -> AbstractAsyncContextManager[AsyncFileSystem]: ...
+
+
+@runtime_checkable
+class _Holding(Protocol):
+    """A ``RawFile``."""
+
+    def hold(self) -> Callable[[], None] | None: ...
 
 
 class _Layers(NamedTuple):
@@ -144,9 +151,12 @@ class BlockingConnection:
             own = [layers for layers in list(_files.values()) if layers.connection() in owners]
             own.sort(key=_Layers.is_unreachable)
             files = [file for layers in own for file in layers.all()]
+            # The client gets the buffers of all files before any waits, so that it can save them.
+            releases = [file.hold() for file in files if isinstance(file, _Holding)]
             steps = [
                 file.close for file in [*(_wrappers_of(files) if with_wrappers else ()), *files]
             ]
+            steps += filter(None, releases)
             if ends_session:
                 self.loop.start(_stop_when_unreachable, self.loop)
             else:

@@ -8,7 +8,7 @@ import errno
 import inspect
 import os
 import re
-from collections.abc import AsyncIterable, Buffer, Iterable, Iterator, Sequence
+from collections.abc import AsyncIterable, Buffer, Iterable, Iterator
 from contextlib import aclosing, contextmanager, suppress
 from functools import partial
 from types import TracebackType
@@ -173,7 +173,7 @@ class AsyncStagedFile(AsyncFile):
         """The time to lease, empty and release the file."""
         return self._cluster.clients.own.meta.round_trip().timeout_s(DISCARD_TIMEOUT_MS, 3)
 
-    async def _flush(self, writes: Sequence[tuple[int, bytes]]) -> None:
+    async def _flush(self, writes: list[tuple[int, bytes]]) -> None:
         """Empty a discarded file. The servers would free its space only later, and a write that
         follows an exceeded quota needs the space now."""
         if self._file.size and not self._may_have_name:

@@ -1,9 +1,10 @@
 """The state that all operations of one connection share, from its opening to its end."""
 
+from collections import Counter
 from collections.abc import AsyncIterator, Awaitable, Callable
 from contextlib import asynccontextmanager
 from functools import partial
-from typing import NamedTuple
+from typing import NamedTuple, Protocol, runtime_checkable
 
 import trio
 
@@ -29,6 +30,13 @@ class View(NamedTuple):
     mode: str | None = None
     read_only: bool = False
     follow_symlinks: bool = True
+
+
+@runtime_checkable
+class _Written(Protocol):
+    """An ``AsyncFile``."""
+
+    def _save_last_writes(self, cause: TideError) -> dict[bytes, int]: ...
 
 
 class ConnectedTree:
@@ -121,6 +129,8 @@ class ConnectedTree:
         open files if the servers are unreachable."""
         self.is_closed = True
         failures: list[OSError] = []
+        resources = (resource for cluster in self.clusters.all() for resource in cluster.resources)
+        files = [resource for resource in resources if isinstance(resource, _Written)]
 
         async def close_resource(resource: trio.abc.AsyncResource) -> None:
             try:
@@ -130,20 +140,21 @@ class ConnectedTree:
 
         async def give_up(scope: trio.CancelScope) -> None:
             cause = await self.clusters.wait_unreachable()
-            if lost_bytes := sum(
-                cluster.clients.unwritten_bytes for cluster in self.clusters.all()
-            ):
-                paths = (
-                    path
-                    for cluster in self.clusters.all()
-                    for path in cluster.clients.unsent_paths()
-                )
+            clients = [cluster.clients for cluster in self.clusters.all()]
+            paths = [path for one in clients for path in one.unsent_paths()]
+            report(cause, paths, sum(one.unwritten_bytes for one in clients))
+            scope.cancel()
+
+        def report(cause: str, paths: list[bytes], lost_bytes: int) -> None:
+            saved = Counter[bytes]()
+            for file in files:
+                saved.update(file._save_last_writes(TideError(Code.DISCONNECTED, cause)))
+            if lost_bytes := lost_bytes + saved.total():
                 detail = (
                     f"{lost_bytes:,} bytes written to files that were still open are lost: {cause}."
-                    f" Check {first_names(map(quoted, paths))}, and see `tidefs salvage`"
+                    f" Check {first_names(map(quoted, [*paths, *saved]))}, and see `tidefs salvage`"
                 )
                 failures.append(os_error(TideError(Code.DISCONNECTED, detail)))
-            scope.cancel()
 
         async with trio.open_nursery() as closing:
             closing.start_soon(give_up, closing.cancel_scope)
@@ -153,6 +164,7 @@ class ConnectedTree:
                         for resource in cluster.resources:
                             nursery.start_soon(close_resource, resource)
             finally:
+                report("the connection was closed first", [], 0)
                 failures += map(os_error, await self.clusters.close())
             closing.cancel_scope.cancel()
         if failures:

@@ -299,6 +299,32 @@ def test_calls_time_out_and_an_exit_ends_while_the_servers_hang(connect, live, s
     wait_until(lambda: not failed(fs.exists, "file"))
 
 
+@pytest.mark.parametrize("mode", [None, "strict", "afs"])
+def test_an_exit_without_servers_saves_and_names_each_file(
+    mode, live, start, tmp_path, monkeypatch
+):
+    monkeypatch.setenv("XDG_STATE_HOME", str(tmp_path))
+    child = start(f"""
+        import gzip
+        fs = tidefs.connect(sys.argv[1], root=sys.argv[2], timeout=None, mode={mode!r})
+        files = [fs.open("first", "w"), fs.open("second", "w"), fs.open("log", "a")]
+        files.append(gzip.open(fs.open("packed", "wb"), "wt"))
+        for file in files:
+            file.write("precious")
+        say("ready")
+        input()
+    """)
+    assert said(child) == "ready"
+    with stopped(*live.pids().values()):
+        error = child.communicate("\n")[1]
+    (cache,) = tmp_path.glob("tidefs/+connections/*")
+    live.call("salvage", str(cache), str(tmp_path / "rescued"))
+    saved = {path.name: path.read_bytes() for path in tmp_path.glob("rescued/*/*/*")}
+    saved["packed"] = gzip.decompress(saved.get("packed", b""))
+    assert saved == dict.fromkeys(["first", "second", "log", "packed"], b"precious")
+    assert all(f"/{name}'" in error.partition("at exit")[2] for name in saved), error
+
+
 def test_streaming_takes_bounded_memory(start):
     child = start("""
         import resource
