@@ -11,6 +11,7 @@ import weakref
 from collections.abc import Callable
 from contextlib import AbstractAsyncContextManager, suppress
 from functools import cache, partial
+from types import FrameType
 from typing import TYPE_CHECKING, Any, NamedTuple, Protocol, runtime_checkable
 
 import trio
@@ -77,6 +78,7 @@ _files: dict[int, _Layers] = {}
 """The open files of all connections, by the id of their raw file."""
 _shared: weakref.WeakValueDictionary[Opener, BlockingConnection] = weakref.WeakValueDictionary()
 _sharing: dict[int, threading.RLock] = {}
+_worker_exits: dict[int, SystemExit] = {}
 
 before_exit: list[Callable[[BaseException | None], None]] = []
 """Called before an exit closes the files, with the uncaught error that ends the program, if any."""
@@ -207,18 +209,27 @@ def _wrappers_of(files: list[Any]) -> list[Any]:
 @cache
 def _close_at_worker_exit(pid: int) -> None:
     """A forked worker of multiprocessing runs its own finalizers, but not those of atexit."""
-
-    def close() -> None:
-        threading._shutdown()  # type: ignore[attr-defined]  # the worker's next step: join threads
-        _close_all(sys.exception())
-
     # A process that has not imported multiprocessing is no worker.
     multiprocessing = sys.modules.get("multiprocessing")
     if multiprocessing is not None and multiprocessing.parent_process() is not None:
-        worker_util.Finalize(None, close, exitpriority=-sys.maxsize)
+        worker_util.Finalize(None, _close_all, exitpriority=-sys.maxsize)
+        with suppress(RuntimeError):  # the worker's function has returned already
+            threading._register_atexit(_note_worker_exit)  # type: ignore[attr-defined]
 
 
-def _close_all(ending: BaseException | None = None) -> None:
+def _note_worker_exit() -> None:
+    """``BaseProcess._bootstrap`` catches the error of a worker, and then joins the threads. Only
+    its frame has the outcome."""
+    bootstrap = sys.modules["multiprocessing.process"].BaseProcess._bootstrap.__code__
+    frame: FrameType | None = sys._getframe()
+    while frame is not None and frame.f_code is not bootstrap:
+        frame = frame.f_back
+    if frame is not None:
+        _worker_exits[os.getpid()] = SystemExit(frame.f_locals.get("exitcode"))
+
+
+def _close_all() -> None:
+    ending = _worker_exits.get(os.getpid())
     for reference in reversed(logging._handlerList) if _files else ():  # type: ignore[attr-defined]
         with suppress(Exception):  # as in ``logging.shutdown``, which would find closed files
             reference().flush()

@@ -136,6 +136,27 @@ def test_unclosed_files_appear_if_the_program_succeeds(call, succeeds, fs, start
                 assert zipfile.ZipFile(file).read("member") == b"whole"
 
 
+@pytest.mark.parametrize("method", ["fork", "forkserver", "spawn"])
+def test_a_failed_worker_publishes_no_unclosed_file(method, fs, url, tmp_path):
+    fs.put("file", b"old")
+    (script := tmp_path / "program.py").write_text(
+        textwrap.dedent(f"""
+        import fsspec, multiprocessing
+        def work():
+            global file
+            tide, path = fsspec.url_to_fs("{url}/file")
+            file = tide.open(path, "wb")
+            file.write(b"a part")
+            1 / 0
+        if __name__ == "__main__":
+            multiprocessing.get_context("{method}").Process(target=work).start()
+    """)
+    )
+    done = subprocess.run([sys.executable, script], capture_output=True, text=True, check=True)
+    assert "ZeroDivisionError" in done.stderr
+    assert fs.read_bytes("file") == b"old"
+
+
 def test_an_error_within_pandas_or_pyarrow_leaves_the_old_file(fs, url, start):
     fs.put("file", b"old")
     child = start(f"""
