@@ -136,6 +136,27 @@ def test_unclosed_files_appear_if_the_program_succeeds(call, succeeds, fs, start
                 assert zipfile.ZipFile(file).read("member") == b"whole"
 
 
+@pytest.mark.parametrize("method", ["fork", "forkserver", "spawn"])
+def test_a_failed_worker_publishes_no_unclosed_file(method, fs, url, tmp_path):
+    fs.put("file", b"old")
+    (script := tmp_path / "program.py").write_text(
+        textwrap.dedent(f"""
+        import fsspec, multiprocessing
+        def work():
+            global file
+            tide, path = fsspec.url_to_fs("{url}/file")
+            file = tide.open(path, "wb")
+            file.write(b"a part")
+            1 / 0
+        if __name__ == "__main__":
+            multiprocessing.get_context("{method}").Process(target=work).start()
+    """)
+    )
+    done = subprocess.run([sys.executable, script], capture_output=True, text=True, check=True)
+    assert "ZeroDivisionError" in done.stderr
+    assert fs.read_bytes("file") == b"old"
+
+
 def test_an_error_within_pandas_or_pyarrow_leaves_the_old_file(fs, url, start):
     fs.put("file", b"old")
     child = start(f"""
@@ -297,6 +318,32 @@ def test_calls_time_out_and_an_exit_ends_while_the_servers_hang(connect, live, s
         assert "are lost" in error
         assert "/file', and see `tidefs salvage`" in error
     wait_until(lambda: not failed(fs.exists, "file"))
+
+
+@pytest.mark.parametrize("mode", [None, "strict", "afs"])
+def test_an_exit_without_servers_saves_and_names_each_file(
+    mode, live, start, tmp_path, monkeypatch
+):
+    monkeypatch.setenv("XDG_STATE_HOME", str(tmp_path))
+    child = start(f"""
+        import gzip
+        fs = tidefs.connect(sys.argv[1], root=sys.argv[2], timeout=None, mode={mode!r})
+        files = [fs.open("first", "w"), fs.open("second", "w"), fs.open("log", "a")]
+        files.append(gzip.open(fs.open("packed", "wb"), "wt"))
+        for file in files:
+            file.write("precious")
+        say("ready")
+        input()
+    """)
+    assert said(child) == "ready"
+    with stopped(*live.pids().values()):
+        error = child.communicate("\n")[1]
+    (cache,) = tmp_path.glob("tidefs/+connections/*")
+    live.call("salvage", str(cache), str(tmp_path / "rescued"))
+    saved = {path.name: path.read_bytes() for path in tmp_path.glob("rescued/*/*/*")}
+    saved["packed"] = gzip.decompress(saved.get("packed", b""))
+    assert saved == dict.fromkeys(["first", "second", "log", "packed"], b"precious")
+    assert all(f"/{name}'" in error.partition("at exit")[2] for name in saved), error
 
 
 def test_streaming_takes_bounded_memory(start):
