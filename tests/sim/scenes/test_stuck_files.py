@@ -177,11 +177,30 @@ def test_a_stuck_file_can_be_renamed_and_removed(call, is_own):
     async def scene(stage):
         writer, other, server = await stuck_append(stage)
         user = writer if is_own else other
-        await (user.unlink(FILE) if call == "unlink" else user.rename(FILE, BESIDE, 0))
+        new = (*TWO, b"new") if call == "rename" else BESIDE
+        await (user.unlink(FILE) if call == "unlink" else user.rename(FILE, new, 0))
         await snapshot(other, ROOT)
         server.start()
         await writer.vfs.close()  # it reports no loss
-        assert await contents(other, BESIDE) == DATA + b"more" * (call == "rename")
+        assert await contents(other, new) == DATA + b"more" * (call == "rename")
+
+    play(scene, chunkservers=2)
+
+
+@pytest.mark.parametrize(
+    "arguments", [(FILE, BESIDE, 0), (BESIDE, FILE, RenameFlags.EXCHANGE)], ids=["over", "exchange"]
+)
+def test_another_mount_replaces_no_file_by_a_stuck_one(arguments):
+    async def scene(stage):
+        writer, other, server = await stuck_append(stage)
+        good = (await other.look(BESIDE)).inode
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(other.rename, *arguments)
+            await trio.sleep(10)
+            directory = (await writer.look(TWO)).inode
+            assert tables(stage).names.resolve(directory, BESIDE[-1]) == good
+            server.start()
+        assert await contents(other, BESIDE) == DATA + b"more"
 
     play(scene, chunkservers=2)
 
