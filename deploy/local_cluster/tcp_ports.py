@@ -4,6 +4,7 @@ import errno
 import os
 import socket
 from collections.abc import Collection, Iterator
+from functools import partial
 from itertools import islice
 from pathlib import Path
 
@@ -21,8 +22,11 @@ FIRST_PORT_VARIABLE = "TIDEFS_FIRST_PORT"
 LOCAL_PORTS = Path("/proc/sys/net/ipv4/ip_local_port_range")
 RANDOM_PORT_MIN = 10_000
 """Lower ports belong to well-known services."""
+SOCKET_NAME_MAX_BYTES = 108
 
 _randomness = RealRandomness()
+_claims: dict[bytes, int] = {}
+"""The descriptors of ``_claim``, by socket name."""
 
 
 def first_port() -> int:
@@ -46,7 +50,7 @@ def free_ports(count: int, host: str = "", taken: Collection[int] = ()) -> list[
     first = first_port() if host else 0
     candidates = range(first, PORT_MAX + 1) if first else _random_ports()
     usable = (port for port in candidates if port not in taken and _is_free(host or LOOPBACK, port))
-    found = list(islice(usable, count))
+    found = list(islice(filter(partial(_claim, host), usable) if first else usable, count))
     if len(found) < count:
         raise Failure(
             Exit.BUSY,
@@ -54,6 +58,21 @@ def free_ports(count: int, host: str = "", taken: Collection[int] = ()) -> list[
             f" programs that use them, or set {FIRST_PORT_VARIABLE} to another port",
         )
     return found
+
+
+def _claim(host: str, port: int) -> bool:
+    """Keep other commands from choosing a port before its server listens. Returns False if one has
+    chosen it. An abstract socket ends with this process, and belongs to the network namespace, like
+    the port (unix(7))."""
+    name = f"\0tidefs port {port} {host}".encode()[:SOCKET_NAME_MAX_BYTES]
+    if name not in _claims:
+        with socket.socket(socket.AF_UNIX) as claim:
+            try:
+                claim.bind(name)
+            except OSError as error:
+                return error.errno != errno.EADDRINUSE
+            _claims[name] = claim.detach()
+    return True
 
 
 def _random_ports() -> Iterator[int]:

@@ -1,6 +1,9 @@
 """The ports that new servers get."""
 
+import os
 import socket
+import subprocess
+import sys
 
 import pytest
 from tidefs.deploy.local_cluster import member_slots, tcp_ports
@@ -16,6 +19,9 @@ HOST = "127.77.0.1"
 @pytest.fixture(autouse=True)
 def _default_ports(monkeypatch):
     monkeypatch.delenv(FIRST_PORT_VARIABLE)
+    yield
+    while tcp_ports._claims:
+        os.close(tcp_ports._claims.popitem()[1])
 
 
 def offsets(file):
@@ -62,3 +68,13 @@ def test_random_ports_are_outside_the_ephemeral_range(tmp_path, monkeypatch):
         ports = free_ports(200)
         assert (len({*ports}), max(ports) < end) == (200, True)
         assert ports != sorted(ports)
+
+
+def test_concurrent_commands_choose_different_ports():
+    """Neither has started its servers yet."""
+    host = "127.77.0.2"
+    own = free_ports(2, host)
+    program = f"from {tcp_ports.__name__} import free_ports; print(*free_ports(2, {host!r}))"
+    others = subprocess.check_output([sys.executable, "-P", "-c", program]).split()
+    assert len({*own, *map(int, others)}) == 4
+    assert free_ports(2, host) == own
