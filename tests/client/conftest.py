@@ -607,7 +607,7 @@ def vfs_on(meta, chunks, clock, mode, nursery, containers=None, *, local=None, *
         disk = containers.disk
         used = [files.id for files in all_journals(disk)]
         files = JournalFiles(disk, "test", max(used, default=0) + 1)
-        options["journal"] = JournalWriter(files, lambda: Author("test", 0, "coda", b"", 1), clock)
+        options["journal"] = JournalWriter(files, lambda: Author("test", "coda", b"", 1), clock)
     environment = Environment(
         meta, chunks, clock, mode, nursery, emulation, overview=None, feed=None, **options
     )
