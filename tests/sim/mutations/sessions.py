@@ -21,10 +21,10 @@ def _publishes_in_two_steps(publish: Any) -> Any:
     """Truncate the file first, and publish the new data in a second step."""
 
     async def empty_and_publish(
-        self: Transfers, file: File, container: Container, **named: Any
+        self: Transfers, file: File, container: Container, *others: Any, **named: Any
     ) -> Any:
         await self._backend.meta.call(SetAttributes(file.inode, size=0))
-        return await publish(self, file, container, **named)
+        return await publish(self, file, container, *others, **named)
 
     return empty_and_publish
 
