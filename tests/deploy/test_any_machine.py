@@ -177,7 +177,7 @@ def test_a_group_shrinks_grows_again_and_retires_its_first_machine(hosts, first,
 
     delta.join(beta, *BOTH)
     said = delta.run("status DIR", check=False).stdout
-    assert re.search(r"^meta-1 .* spare ", said, re.M), said
+    assert re.search(r"^metaserver +meta-1 .* spare ", said, re.M), said
     assert "METASERVER_WAITING" not in said
     assert "SERVER_UNREACHABLE: meta-1" not in said
     said = delta.run("cluster replace DIR alpha").stdout

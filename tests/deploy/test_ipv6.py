@@ -59,7 +59,8 @@ def test_machines_join_mount_and_change_their_address(machines):
     point, data = laptop.directory / "files", os.urandom(300_000)
     point.mkdir()
     added = alpha.tidefs("access", "add", tide, "laptop", "--trusted")
-    assert f"tidefs mount '{SOURCE}' " in added.stdout, "a shell takes brackets for a pattern"
+    both = f"{SOURCE},[fd00::2]:{FIRST_PORT}"
+    assert f"tidefs mount '{both}' " in added.stdout, "a shell takes brackets for a pattern"
     laptop.tidefs("mount", pasted("mount", added), point)
     (point / "data").write_bytes(data)
     laptop.tidefs("umount", point)
