@@ -85,10 +85,12 @@ class Log:
         self.data += b"".join(acknowledged)
         self._in_doubt = in_doubt
 
-    def check(self, mount):
+    def check(self, mount, *, has_journal=False):
+        """``has_journal``: the journal is not sent yet, and may have the rest of that record."""
         found = (mount / self.NAME).read_bytes()
-        self.data += self._in_doubt[: max(0, len(found) - len(self.data))]
-        self._in_doubt = b""
+        arrived = max(0, len(found) - len(self.data))
+        self.data += self._in_doubt[:arrived]
+        self._in_doubt = self._in_doubt[arrived:] if has_journal else b""
         assert len(found) == len(self.data), f"{len(found)} bytes instead of {len(self.data)}"
         assert found == self.data, f"byte {first_difference(found, self.data)} differs"
 

@@ -54,13 +54,14 @@ class Rounds:
         reader = self._witness if asks_witness else self._cluster.mount()
         names = Log.NAME, f"{Database.NAME}-wal"
         self.sizes.append({inode_and_size(reader / name) for name in names})
-        self._check(reader)
+        self._check(reader, has_journal=asks_witness)
         if asks_witness:
             self._check(self._cluster.mount())
 
-    def _check(self, mount):
-        for file in self._files:
-            file.check(mount)
+    def _check(self, mount, *, has_journal=False):
+        log, database = self._files
+        log.check(mount, has_journal=has_journal)
+        database.check(mount)
 
     def _write_and_kill(self, groups, servers):
         chance, cluster, mount = self._chance, self._cluster, self._mount
