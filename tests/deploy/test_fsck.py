@@ -3,6 +3,7 @@
 import json
 import os
 import random
+import signal
 import subprocess
 import threading
 from hashlib import sha256
@@ -234,8 +235,9 @@ def test_each_metaserver_checks_its_own_state(make_cluster, wait_until):
         for one in cluster.healthy()["servers"]
         if one["role"] == "metaserver" and one["state"] == "follower"
     )
-    assert fsck(cluster)[0] == Exit.OK  # each member commits its working copy for the check
-    kill_and_wait(cluster.pids()[follower])
+    assert fsck(cluster)[0] == Exit.OK
+    os.kill(cluster.pids()[follower], signal.SIGTERM)  # after a kill, it rebuilds its working copy
+    wait_until(lambda: follower not in cluster.pids())
     code, report = fsck(cluster)
     assert (code, report["findings"]) == (Exit.PARTIAL, [])
     assert [one["thing"] for one in report["skipped"]] == [f"the state of {follower}"]
