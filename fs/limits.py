@@ -714,6 +714,8 @@ DIAGNOSIS_TIMEOUT_MS = 5_000
 """How long a diagnostic command, such as `tidefs stats`, waits for a call on a mount."""
 UNMOUNT_IDLE_MS = 15_000
 """How long `tidefs umount` waits for a client that has nothing to send and continues to serve."""
+UNMOUNT_THREADS_MS = 5_000
+"""How long `tidefs umount` waits for the other threads of a client whose main thread has exited."""
 FORCED_UNMOUNT_MS = 5_000
 """The time for which a mount still sends its buffered writes after a second SIGTERM or SIGINT."""
 KERNEL_READ_AHEAD_BYTES = 1 * MIB

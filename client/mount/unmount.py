@@ -12,7 +12,7 @@ from pathlib import Path
 
 from ...fs import linux
 from ...fs.errors import Code, TideError
-from ...fs.limits import UNMOUNT_IDLE_MS
+from ...fs.limits import UNMOUNT_IDLE_MS, UNMOUNT_THREADS_MS
 from ..fuse.attach import detach, process_ids
 from ..fuse.mountinfo import Mount, MountLocation, find, locations
 from . import status_file
@@ -156,10 +156,11 @@ class _Waiting:
         system is still mounted. (Another mount may have reused the device number.)"""
         idle_ms = 0
         while not _await_end(self._watch.process, POLL_MS):
-            # A thread that waits for a hung cache disk keeps the descriptor of an exited process
-            # from becoming readable.
             status = self._watch.read()
             if status.outcome is not None and status_file.began(status.pid) is None:
+                # Only the main thread is known to have exited. The process keeps its files and
+                # locks until the last one has (pidfd_open(2)), which a hung cache disk prevents.
+                _await_end(self._watch.process, UNMOUNT_THREADS_MS)
                 break
             if others := sorted(before.intersection(locations(device))):
                 return others

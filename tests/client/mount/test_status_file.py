@@ -1,5 +1,6 @@
 """The status file of a mount: its process, its progress, and what an unmount reports."""
 
+import itertools
 import json
 import os
 import stat
@@ -12,6 +13,7 @@ from tidefs.client.fuse import mountinfo
 from tidefs.client.fuse.mountinfo import Mount
 from tidefs.client.mount import status_file, unmount
 from tidefs.fs.errors import Code, TideError
+from tidefs.tests.waiting import wait_until
 
 MOUNT = Mount("/mnt", mountinfo.TYPE, "tidefs:x", "0:0")
 """No mount of this machine has that number."""
@@ -182,6 +184,29 @@ def test_an_unmount_reports_what_it_waits_for(server, monkeypatch):
     server.process.stdin.close()
     one.join()
     assert one.failure is None
+
+
+def test_an_unmount_waits_for_a_thread_that_outlives_the_main_thread(server, monkeypatch):
+    await_end, waits = unmount._await_end, itertools.count(1)
+
+    def end_main_thread(point, *, lazy):
+        server.do("import ctypes, os, threading; note.close('')")
+        server.do(
+            "threading.Thread(target=lambda: (os.read(0, 1), os._exit(0))).start();"
+            " print('done', flush=True); ctypes.CDLL(None).pthread_exit(None)"
+        )
+        wait_until(lambda: status_file.began(server.process.pid) is None)
+
+    def end_last_thread_at_second_wait(process, timeout_ms):
+        if next(waits) == 2:
+            server.process.stdin.close()
+        return await_end(process, timeout_ms)
+
+    monkeypatch.setattr(unmount, "find", lambda path: (path, MOUNT))
+    monkeypatch.setattr(unmount, "detach", end_main_thread)
+    monkeypatch.setattr(unmount, "_await_end", end_last_thread_at_second_wait)
+    unmount.unmount("/mnt")
+    assert server.process.poll() == 0
 
 
 def test_an_unmount_reports_progress_while_the_kernel_blocks(server, monkeypatch):
