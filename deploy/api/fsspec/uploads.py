@@ -18,26 +18,27 @@ from ....fs.snapshot_inodes import is_in_snapshot
 def put_all(fs: Any, sources: Sequence[str], targets: Sequence[str], callback: Any) -> None:
     """Like ``put_file`` for each pair. If a file raises OSError, all earlier ones are stored."""
     collected = CollectedFiles()
-    has_directory = partial(_has_directory, fs, collected, set())
+    store = partial(collected.store, fs.connection)
+    directories = _Directories(fs, collected, store)
     callback.set_size(len(targets))
     for source, target in callback.wrap(zip(sources, targets, strict=False)):
         with callback.branched(source, target) as child:
             path = fs._path(target)
             local = LocalFileSystem._strip_protocol(source)
-            data = None
+            is_directory, data = False, None
             with suppress(OSError):  # ``put_file`` raises it in its turn
-                if local_paths.is_directory(local) and has_directory(path):
-                    continue
-                data = _small(local)
-            if data is None or not has_directory(os.path.dirname(path)):
-                collected.store(fs.connection)
+                is_directory, data = local_paths.is_directory(local), _small(local)
+            if is_directory and directories.provide(path):
+                continue
+            if data is None or not directories.provide(os.path.dirname(path)):
+                store()
                 fs.put_file(source, target, callback=child)
                 continue
             child.set_size(len(data))
             if collected.add(path, data):
-                collected.store(fs.connection)
+                store()
             child.relative_update(len(data))
-    collected.store(fs.connection)
+    store()
 
 
 def copy_all(
@@ -49,7 +50,6 @@ def copy_all(
 ) -> None:
     """Like ``copy_one`` for each pair. If a file raises OSError, all earlier ones are stored."""
     collected = CollectedFiles()
-    has_directory = partial(_has_directory, fs, collected, set())
     # A source that is also a target may be overwritten before its turn.
     ahead = FilesAhead(fs.connection, sources if set(sources).isdisjoint(targets) else [])
 
@@ -58,13 +58,14 @@ def copy_all(
             with suppress(*ignored):
                 collected.store(fs.connection)
 
+    directories = _Directories(fs, collected, store)
     for source, target in zip(sources, targets, strict=False):
         whole = ahead.take(source)
-        if ahead.is_directory(source) and has_directory(target):
+        if ahead.is_directory(source) and directories.provide(target):
             continue
         # ``copy_one`` shares the chunks of a file in a snapshot.
         is_from_snapshot = whole and is_in_snapshot(identity_of(whole.stat, "")[1])
-        if not whole or is_from_snapshot or not has_directory(os.path.dirname(target)):
+        if not whole or is_from_snapshot or not directories.provide(os.path.dirname(target)):
             store()
             with suppress(*ignored):
                 copy_one(source, target)
@@ -73,13 +74,40 @@ def copy_all(
     store()
 
 
-def _has_directory(fs: Any, collected: CollectedFiles, created: set[str], path: str) -> bool:
-    """Create a directory once. The copy of a single path reports a failure."""
-    if path not in created and path not in collected.files:
-        with suppress(OSError):
-            fs.makedirs(path, exist_ok=True)
-            created.add(path)
-    return path in created
+class _Directories:
+    """The target directories of a copy. A copy ends at its first error, so a collected file that
+    may collide with another entry is stored before a later directory is created."""
+
+    def __init__(self, fs: Any, collected: CollectedFiles, store: Callable[[], None]) -> None:
+        self._fs, self._collected, self._store = fs, collected, store
+        self._known: set[str] = set()
+        self._created: set[str] = set()
+
+    def provide(self, path: str) -> bool:
+        """Create a directory if it is missing. After False, the copy of a single path reports
+        the error."""
+        if path in self._known:
+            return True
+        if path in self._collected.files:
+            return False
+        parent = os.path.dirname(path)
+        try:
+            exists = parent not in self._created and self._fs.isdir(path)
+        except OSError:
+            return False
+        if not exists:
+            if parent not in self._known or any(map(self._may_collide, self._collected.files)):
+                self._store()
+            try:
+                self._fs.makedirs(path, exist_ok=True)
+            except OSError:
+                return False
+            self._created.add(path)
+        self._known.add(path)
+        return True
+
+    def _may_collide(self, file: str) -> bool:
+        return file in self._known or os.path.dirname(file) not in self._created
 
 
 def _small(path: str) -> bytes | None:
