@@ -277,10 +277,13 @@ def test_a_user_restores_only_own_files_from_a_shared_directory(live, volume, mo
         os.chown(tree / name, owner, owner)
     subprocess.run(["rm", tree / "db.lock"], check=True)
     shutil.rmtree(tree)
-    with admin.connect(address_of(live)) as cluster, as_ann():
-        with pytest.raises(PermissionError, match="tree/bob"):
-            cluster.restore_trash("/tree", volume=top.name, as_user=True)
-        assert cluster.list_trash(volume=top.name, as_user=True).entries[0].path == "/tree/db.lock"
+    with admin.connect(address_of(live)) as cluster:
+        assert cluster.list_trash(volume=top.name).entries  # only root can open the connection
+        with as_ann():
+            with pytest.raises(PermissionError, match="tree/bob"):
+                cluster.restore_trash("/tree", volume=top.name, as_user=True)
+            left = cluster.list_trash(volume=top.name, as_user=True).entries
+    assert left[0].path == "/tree/db.lock"
     assert sorted(os.listdir(tree)) == ["ann", "db"]
 
 

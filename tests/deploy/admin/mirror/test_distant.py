@@ -59,6 +59,11 @@ class Sites:
         )
 
 
+def agreeing(line):
+    """A line of the guide, with the answer that a person gives to the question of `promote`."""
+    return line + " --yes" * ("mirror promote" in line)
+
+
 @pytest.fixture
 def sites():
     with (
@@ -89,7 +94,7 @@ def test_the_guide_from_set_up_to_disaster_and_back(sites):
     shell("office", f"kill {load.strip()}; tidefs down cluster --force; rm -r cluster")
     wait_until(lambda: "The next round tries again" in log.read_text())
     shell("standby", "kill $(cat pid)")
-    sites.follow("After a disaster")
+    sites.follow("After a disaster", agreeing)
     assert sites.settings("standby", "copy") == ("/home", "nfs", 1 << 30, 7)
     count = len({*shell("standby", "ls files/home").split()} - {"new"})
     assert count > len(first) > 0

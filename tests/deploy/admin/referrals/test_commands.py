@@ -103,7 +103,7 @@ def test_files_and_settings_move_away_on_and_back(sites, monkeypatch):
         assert not fs.listdir("/d")
         assert not fs.exists("/.trash")
     assert not [name for each in sites for name in snapshots(each) if "mirror" in name]
-    command(*shlex.split(re.search("`tidefs (.*?)`", said)[1]))
+    command(*shlex.split(re.search("`tidefs (.*?)`", said)[1]), "--yes")
     assert states(home) == {"v": "referral", "v.moved-1": "retained"}
     volume("link", home, "w", "--to", two, "--member-volume=v.moved-1", code=1, says="retained")
     (point := two.parent / "retained").mkdir()
