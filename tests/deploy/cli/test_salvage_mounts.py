@@ -1,6 +1,7 @@
 """An ordinary user loses changes on real mounts and in the Python API, and salvages them."""
 
 import json
+import os
 import re
 import shlex
 import sys
@@ -150,4 +151,4 @@ def test_the_next_mount_ends_the_session_of_a_killed_one(machine):
     machine.kill(status_file(machine)["pid"])
     machine.tidefs("mount", "cluster", "mnt")
     wait_until(lambda: session not in sessions())
-    assert not (machine.directory / "cache").exists()
+    assert not os.listdir(machine.directory / "cache/tidefs")

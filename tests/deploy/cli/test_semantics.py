@@ -107,7 +107,7 @@ def test_both_modes(make_cluster, tidefs_command, nothing_is_left, wait_until):
 
     wait_until(typical)
     text = report.read_text()
-    assert text.count("<svg") == len(found)
+    assert text.count("<svg") == len(found) + text.count('"diagram narrow"')  # a second layout
     assert str(cluster.directory) in text
     nothing_is_left(cluster)
 

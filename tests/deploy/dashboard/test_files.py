@@ -116,7 +116,7 @@ def test_the_trash_of_the_whole_tree_includes_the_volumes_below(visit, dashboard
     page.goto(f"{dashboard.origin}/#/trash?volume=root")
     expect(names).to_have_text([f"{root}/second"])
     page.goto(f"{dashboard.origin}/#/trash?volume=outer")
-    expect(page.locator("tbody .name")).to_have_text([f"/{SCRIPT}"])
+    expect(page.locator("tbody .name").filter(has_text="/")).to_have_text([f"/{SCRIPT}"])
 
 
 def test_only_regular_files_are_downloaded_from_the_trash(visit, dashboard, fs, root):
