@@ -15,10 +15,9 @@ from ...fs.errors import Code, TideError
 from ...fs.limits import (
     INLINE_MAX_BYTES,
     PARKED_AFTER_MS,
-    PARKED_NAMED_AFTER_MS,
     WRITE_BACK_LOG_MAX_BYTES,
 )
-from ...fs.messages.meta import Commit, Link, Patch, Rename
+from ...fs.messages.meta import Commit, Patch
 from ..modlog.log import Staged
 from .backend import Backend
 from .file import File
@@ -204,9 +203,7 @@ class DeferredWrites:
     async def _stage_patiently(
         self, file: File, inline_base: int, again: bool, session: int
     ) -> Staged:
-        """Raise NO_REPLICA only after the time that a restart of a chunkserver takes. A rename or
-        link of the file waits longer, because it is lost if it would replace another file
-        (`client/modlog/dependencies.py`)."""
+        """Raise NO_REPLICA only after the time that a restart of a chunkserver takes."""
         retry = None
         stuck = self._timed_out
         since_s = stuck.pop(file.inode, None) if stuck else None
@@ -220,10 +217,7 @@ class DeferredWrites:
                 if session != self._backend.meta.session:  # the replay decides about that data
                     raise TideError(Code.SESSION_EXPIRED, f"session {session}") from error
                 since_s = since_s or began_s
-                requests = self._changes.requests_for(file.inode)
-                is_named = any(isinstance(request, Rename | Link) for request in requests)
-                patience_ms = PARKED_NAMED_AFTER_MS if is_named else PARKED_AFTER_MS
-                if trio.current_time() >= since_s + patience_ms / 1000:
+                if trio.current_time() >= since_s + PARKED_AFTER_MS / 1000:
                     raise
                 retry = retry or self._backend.retry()
                 stuck[file.inode] = since_s

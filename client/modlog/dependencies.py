@@ -12,8 +12,6 @@ from .decisions import CHANGED
 from .log import EntryKey, Record, WriteBackLog
 from .outlook import Outlook
 
-_WAITS = {Code.NO_SPACE: "waits for space", Code.NO_REPLICA: "waits for a chunkserver"}
-
 
 class Dependencies:
     """The effects of the lost changes of one replay. No inode leaves a table.
@@ -34,17 +32,15 @@ class Dependencies:
         self._uncreated: set[int] = set()
         self._unlinked: dict[int, TideError] = {}
         """The files that lack a name: a link is lost, or a conflict copy has only one of them."""
-        self._unfreed: set[EntryKey] = set()
-        """The entries whose removal or rename is lost."""
         self._log = log
         self._outlook = outlook
 
     def loss(self, record: Record) -> TideError | None:
-        """The error of a change that depends on one which is lost, or whose data is parked."""
+        """The error of a change that depends on one which is lost, or whose data lacks space."""
         cause = self._lacks(record) or self._replacement_lacks(record)
         if cause is None:
             return None
-        state = _WAITS.get(cause.code, "is lost")
+        state = "waits for space" if cause.code is Code.NO_SPACE else "is lost"
         return TideError(cause.code, f"it depends on another change, which {state}")
 
     def _lacks(self, record: Record) -> TideError | None:
@@ -58,7 +54,8 @@ class Dependencies:
             return self._unlinked[gone.inode]  # ``ln a b; rm a`` would remove the last name
         if record.restricts:  # other data may rely on it
             return None
-        return self.damaged.get(inode) or self._overtaken(record)
+        is_named = isinstance(record.request, Rename | Link)
+        return self.damaged.get(inode) or (self._lacks_space(inode) if is_named else None)
 
     def _replacement_lacks(self, record: Record) -> TideError | None:
         """The same for a file that is to take the name which this change frees. Otherwise
@@ -69,17 +66,14 @@ class Dependencies:
         if following is None or not isinstance(following.request, Rename | Link):
             return None
         inode = following.result.inode
-        return self.damaged.get(inode) or self._log.parked.get(inode)
+        return self.damaged.get(inode) or self._lacks_space(inode)
 
-    def _overtaken(self, record: Record) -> TideError | None:
+    def _lacks_space(self, inode: int) -> TideError | None:
         """The error of the parked data that a rename or link must not pass. Data that waits for
-        replicas retains its write lease, so no other client reads the file without it while this
-        one lives. Such a file may take a free name, but not that of another file."""
-        error = self._log.parked.get(record.result.inode)
-        if error is None or not isinstance(record.request, Rename | Link):
-            return None
-        replaces = record.deletes_in or record.target in self._unfreed
-        return error if replaces or error.code is not Code.NO_REPLICA else None
+        replicas retains its write lease, so no other client reads the file without it. The log has
+        no change that puts such data in the place of another file (`write_back.py`)."""
+        error = self._log.parked.get(inode)
+        return None if error is None or error.code is Code.NO_REPLICA else error
 
     def copied(self, file: Attributes) -> None:
         """Record that a conflict copy, which has one name, takes the place of a file."""
@@ -91,8 +85,6 @@ class Dependencies:
         inode = record.result.inode
         if record.before is None:
             self._uncreated.add(inode)
-        if record.source is not None:
-            self._unfreed.add(record.source)
         if isinstance(record.request, Link):
             self._unlinked[inode] = error
             if record.loss is not None and record.target is not None:

@@ -200,9 +200,11 @@ class WriteBack:
         return predicted.reply  # type: ignore[return-value]  # cast() would cost a call
 
     def _add_surroundings(self, record: Record, before: Attributes) -> bool:
-        """Record the inodes that a change concerns without naming them. Return whether leases
-        guarantee them all."""
+        """Record the inodes that a change concerns without naming them. Return whether it may be
+        buffered, for which leases must guarantee them all."""
         request = record.request
+        if before.inode in self._log.kept and self._saves_unstored_data(record):
+            return False
         if type(request) is SetAttributes:
             if before.kind is not Kind.DIRECTORY:
                 return True
@@ -215,6 +217,13 @@ class WriteBack:
             record.ancestors, unleased = self._view.ancestors(directory)
             return not unleased
         return True
+
+    def _saves_unstored_data(self, record: Record) -> bool:
+        """Whether a change puts a file with buffered data in the place of another file. It must not
+        be applied without that data, so its caller waits, and gets any error."""
+        if record.target is None or not self.may_park(record.result.inode):
+            return False
+        return bool(record.deletes_in) or any(one.source == record.target for one in self._log)
 
     async def bypass(
         self,
@@ -493,9 +502,13 @@ class WriteBack:
         return journal.has_all
 
     def resume_journal(self, resumed: JournalResumed, records: Sequence[Record]) -> None:
+        """Like ``resume_changes``, in the log on the servers that belongs to their journal."""
+        self._sender.resume(resumed)
+        self.resume_changes(records)
+
+    def resume_changes(self, records: Sequence[Record]) -> None:
         """Take the unsent changes of a mount that has ended, as if this session had expired.
         Write-back must not be ``enabled``."""
-        self._sender.resume(resumed)
         self._log.taken = records[0].position if records else 0
         for record in records:
             self._log.add(record)

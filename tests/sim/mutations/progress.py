@@ -8,6 +8,7 @@ from tidefs.client.coda.disconnected.revalidation import Revalidation
 from tidefs.client.coda.reintegration import reintegration
 from tidefs.client.file_io import deferred
 from tidefs.client.leases import recall_phases
+from tidefs.client.vfs import parked_data
 from tidefs.client.vfs.stuck_files import Returns
 from tidefs.fs.discovery import leader_search
 from tidefs.fs.errors import Code, TideError
@@ -71,8 +72,8 @@ BROKEN_PROGRESS: dict[str, Mutation] = {
         options={**ALONE, "mode": "strict", "steps": 1, "stranded": True},
     ),
     "never-parks": Mutation(patched=constants(deferred, PARKED_AFTER_MS=HOUR_MS), options=STUCK),
-    "never-passes-a-rename": Mutation(
-        patched=constants(deferred, PARKED_NAMED_AFTER_MS=HOUR_MS),
+    "never-refuses-a-rename": Mutation(
+        patched=constants(parked_data, PARKED_NAMED_AFTER_MS=HOUR_MS),
         options=STUCK,
         set_up=WITHOUT_RIVALS,
     ),

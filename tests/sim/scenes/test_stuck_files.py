@@ -123,10 +123,12 @@ def test_a_lower_replica_count_frees_a_stuck_file():
     play(scene, chunkservers=2)
 
 
-@pytest.mark.parametrize("is_killed", [True, False])
+@pytest.mark.parametrize("outage_s", [20, 60])
 @pytest.mark.parametrize("way", ["rename", "backup", "removal", "link"])
 @pytest.mark.parametrize("mode", ["strict", "afs"])
-def test_a_buffered_save_leaves_the_old_file_while_its_data_is_stuck(mode, way, is_killed):
+def test_a_save_waits_for_its_stuck_data_and_is_never_taken_back(mode, way, outage_s):
+    is_refused = outage_s > PARKED_NAMED_AFTER_MS / 1000
+
     async def scene(stage):
         writer = await buffering(stage, mode)
         before, new, server = await contents(writer, A), (b"new",), stage.cluster.chunkservers[1]
@@ -135,15 +137,40 @@ def test_a_buffered_save_leaves_the_old_file_while_its_data_is_stuck(mode, way, 
             await save(writer, new, DATA)
             if way != "rename":
                 await (writer.unlink(A) if way == "removal" else writer.rename(A, (b"backup",), 0))
-            await (writer.link(new, A) if way == "link" else writer.rename(new, A, 0))
-        error = await error_of(writer.sync_directory(()))
-        if is_killed:
-            stage.kill("c0")
-        server.start()
+
+        async def end_outage():
+            await trio.sleep(outage_s)
+            server.start()
+
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(end_outage)
+            naming = writer.link(new, A) if way == "link" else writer.rename(new, A, 0)
+            error = await (error_of(naming) if is_refused else naming)
+        await writer.sync_directory(())
         tree = await tree_of(await stage.mount("c1"))
-        assert (tree[A], tree[new]) == (before, b"" if is_killed else DATA)
+        if is_refused:
+            assert (error, tree[new]) == (Code.NO_REPLICA, DATA)
+            assert tree.get(A) == (before if way == "rename" else None)
+        else:
+            assert tree[A] == DATA
         assert not copies(tree)
-        assert error is Code.NO_REPLICA
+
+    play(scene, chunkservers=2, replicas=2)
+
+
+def test_a_rename_that_precedes_stuck_data_is_applied():
+    async def scene(stage):
+        writer, server = await buffering(stage, "strict"), stage.cluster.chunkservers[1]
+        server.stop(machine=False)
+        with trio.fail_after(PROMPT_S):
+            file = await writer.create((b"new",), 0o644)
+            await writer.rename((b"new",), A, 0)
+            await file.write(0, DATA)
+            await file.close()
+        await trio.sleep(60)
+        server.start()
+        await writer.sync_directory(())
+        assert await contents(await stage.mount("c1"), A) == DATA
 
     play(scene, chunkservers=2, replicas=2)
 

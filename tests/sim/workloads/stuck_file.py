@@ -69,22 +69,9 @@ async def _rotate(user: User) -> None:
     await _rename(user, FILE, NEW_NAME)
 
 
-async def _sync_save(user: User) -> bool:
-    """Return whether the buffered rename of a save, if any, is applied."""
-    try:
-        await user.sync_directory(DIRECTORY)
-    except TideError as error:
-        if error.code is not Code.NO_REPLICA:
-            raise
-        return False
-    return True
-
-
 async def _save(user: User) -> None:
     await _put(user, NEW_NAME, MORE)
     await _rename(user, NEW_NAME, FILE)
-    if not await _sync_save(user):
-        await _rename(user, NEW_NAME, FILE)
 
 
 STUCK_WRITES: dict[str, tuple[Callable[[User], Awaitable[None]], Path, bytes]] = {
@@ -185,8 +172,7 @@ async def work_beside_stuck_file(
             nursery.start_soon(_snapshot, reader, DIRECTORY)
             await _finishes("write", CALL_MAX_S, _put(colleagues[0], (*ELSEWHERE, b"a"), b"x"))
             await _finishes("list", FIRST_CALL_MAX_S, colleagues[0].entries(DIRECTORY))
-            sync = _sync_save(writer) if change is _save else writer.sync_directory(DIRECTORY)
-            await _finishes("sync", FIRST_CALL_MAX_S, sync)
+            await _finishes("sync", FIRST_CALL_MAX_S, writer.sync_directory(DIRECTORY))
             await _work_beside([writer, *colleagues], chance)
             await _finishes("snapshot", SNAPSHOT_MAX_S, _snapshot(colleagues[0], ELSEWHERE))
             setting = colleagues[1].vfs.core.meta.call(SetVolume(ROOT, Settings(bytes_max=0)))
