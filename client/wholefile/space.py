@@ -152,6 +152,12 @@ class CacheSpace:
             # The close must log this file, so a full log fails the first write instead.
             self._offline.reserve()
             self.keeps_ancestor(container)
+            if new_bytes and 0 < container.size < start + new_bytes:
+                self._unwatched_bytes = 0  # another program may have filled the disk
+        # Before ``protect``: with that name, a restart takes the file for a changed one.
+        self._unwatched_bytes -= new_bytes
+        if self._unwatched_bytes < 0:
+            self._watch(new_bytes)
         if container.is_rewrite:
             self._offline.copies.begin_rewrite(container.inode)
             container.is_rewrite = False
@@ -161,9 +167,6 @@ class CacheSpace:
             self._files.protect(container)  # the written data exists nowhere else
             if (known := container.file.expected) and 0 < known[0] <= start:
                 self._files.seal(container, Seal(*known))
-        self._unwatched_bytes -= new_bytes
-        if self._unwatched_bytes < 0:
-            self._watch(new_bytes)
 
     def keeps_ancestor(self, container: Container) -> bool:
         """Store the ancestor of a container that is about to be changed in place, if one is needed.

@@ -265,6 +265,26 @@ async def test_a_full_disk_loses_no_data(autojump_clock):
         assert anna.conflicts() == []
 
 
+@pytest.mark.parametrize("has_written", [False, True])
+async def test_a_write_that_a_full_disk_refuses_is_no_change(autojump_clock, has_written):
+    async with laptops("anna") as (anna,):
+        await anna.put("/doc", b"old" * 100_000)
+        await anna.tree()
+        await anna.leave()
+        if has_written:
+            await anna.put("/other", b"other")
+        capacity_bytes = anna.disk.capacity_bytes
+        anna.disk.capacity_bytes = anna.disk._used_bytes
+        with pytest.raises(TideError):
+            await anna.append("/doc", b"more" * 5_000)
+        anna.disk.capacity_bytes = capacity_bytes
+        inode = (await anna.user.look((b"doc",))).inode
+        anna.kill()
+        await start_alone(anna)
+        assert not anna.containers.changed(inode)
+        assert not anna.containers.offline.stores(inode)
+
+
 async def fill(anna, written):
     """Write files until the disk is full, and record what a local disk would contain."""
     for number in range(1000):
