@@ -56,4 +56,5 @@ def file_errors(consequence: str) -> Iterator[None]:
         yield
     except OSError as error:
         name = on_one_line(str(error.filename2 or error.filename or ""))
-        raise Failure(Exit.FAILURE, f"{name}: {error.strerror or error}; {consequence}") from None
+        cause = f"{error.strerror or error}; {consequence}"
+        raise Failure(Exit.FAILURE, f"{name}: {cause}" if name else cause) from None

@@ -65,7 +65,8 @@ def _unavailable(leader: Leader, *, with_paths: bool) -> Iterator[Alert]:
     missing = leader.maintenance.summary
     if (absent := missing.unavailable - len(missing.waiting)) > 0:
         files = _files(leader, missing.some_unavailable, absent) if with_paths else ""
-        cause = f"{absent} chunks have no replica on any server that is up{files}"
+        chunks = count(absent, "chunk has", "chunks have")
+        cause = f"{chunks} no replica on any server that is up{files}"
         yield Alert("CHUNKS_UNAVAILABLE", ERROR, cause, _remedy_for_unavailable(leader))
     if awaited := _awaited(leader, missing.waiting):
         waiting = len(missing.waiting)
@@ -330,7 +331,7 @@ def recovery_hold(leader: Leader) -> Iterator[Alert]:
             RECOVERY_HOLD,
             WARNING,
             "garbage collection is held since the metadata was recovered, and has found"
-            f" {leader.maintenance.retained_chunks:,} chunks so far that belong to no file",
+            f" {count(leader.maintenance.retained_chunks, 'chunk')} of no file so far",
             "check the files with `tidefs fsck SOURCE --read`, then run `tidefs backup accept"
             " SOURCE`",
         )

@@ -7,7 +7,7 @@ from ....fs.internal_errors import internal_errors
 from ....fs.messages.disks import DiskState, DiskStatus
 from ....fs.messages.health import FREE_INODES, NOTICE, WARNING, Alert
 from ....fs.messages.hello import CHUNKSERVER, METASERVER
-from ....fs.process.quantities import format_size
+from ....fs.process.quantities import count, format_size
 from ...chunks.chunk_manager import format_address
 from ...chunks.locations import Chunkserver
 from ...chunks.reverted import REVERTED
@@ -105,11 +105,12 @@ def _availability(leader: Leader) -> Iterator[Alert]:
     up = len(leader.chunkservers.up())
     can_write = up >= min(wanted, leader.config.replicas_min)
     if not can_write or up + len(down.keys() & planned) < wanted:
-        cause = f"{up} chunkservers are up, {wanted} replicas are wanted"
+        cause = f"{count(up, 'chunkserver is', 'chunkservers are')} up,"
+        cause += f" {count(wanted, 'replica is', 'replicas are')} wanted"
         if not can_write:
             cause += (
-                ", and writes wait (`rm` or `mv` of such a file blocks its directory on the"
-                " writer's mount, until the writer is killed)"
+                ", and writes wait (`rm` or `mv` of a file that a program is writing blocks its"
+                " directory on that mount, until the program is killed)"
             )
         remedy = "start or add chunkservers, or lower the replica count"
         yield Alert("TOO_FEW_CHUNKSERVERS", WARNING, cause, remedy)
