@@ -201,7 +201,8 @@ class Client:
     async def send_left_journals(self) -> None:
         """Send what earlier mounts have left, so that programs find it. After a while, or without
         servers, that continues in the background."""
-        done = None if self.journals is None else self.journals.send_left()
+        journals = self.journals
+        done = None if journals is None else journals.send_parked(journals.send_left())
         if done is not None and self.meta.is_linked:
             with trio.move_on_after(JOURNAL_REPLAY_WAIT_MS / 1000):
                 await done.wait()
@@ -622,7 +623,7 @@ def _journals(
 
     files = JournalFiles(disk, cluster, 1 + ports.randomness.below(2**63 - 1))
     own = JournalWriter(files, author, ports.clock)
-    return ClientJournals(own, foundation.tasks, open_core, offline)
+    return ClientJournals(own, foundation.tasks, open_core, offline, store)
 
 
 async def _open_cache(

@@ -8,13 +8,15 @@ import trio
 
 from ...fs.errors import TideError
 from ...fs.imports import on_demand
+from ..salvage.store import SalvageStore
 from ..takeover_record import UnsentRecord
 from .directory import left_journals
 from .writer import JournalWriter
 
 if TYPE_CHECKING:
-    from . import recovery
+    from . import parked_writes, recovery
 else:
+    parked_writes = on_demand(".parked_writes", __package__)
     recovery = on_demand(".recovery", __package__)
 
 log = logging.getLogger(__name__)
@@ -29,6 +31,7 @@ class ClientJournals:
         tasks: trio.Nursery,
         open_core: recovery.OpenCore,
         offline: recovery.OfflineFacts | None,
+        store: SalvageStore | None,
     ) -> None:
         self.own = own
         self.inherited: UnsentRecord | None = None
@@ -38,6 +41,7 @@ class ClientJournals:
         self._tasks = tasks
         self._open_core = open_core
         self._offline = offline
+        self._store = store
 
     @property
     def failed(self) -> set[int]:
@@ -72,3 +76,19 @@ class ClientJournals:
         self.recoveries.append(sending)
         self._tasks.start_soon(sending.run)
         return sending.done
+
+    def send_parked(self, after: trio.Event | None) -> trio.Event | None:
+        """Begin to send the parked data of earlier mounts, after the result of ``send_left``.
+        Returns what is set after an attempt at both."""
+        if self._store is None or self._offline is not None:
+            return after
+        try:
+            disk, paths = self._store.earlier_files()
+        except TideError as error:
+            log.warning("the waiting data of earlier mounts cannot be listed: %s", error)
+            return after
+        if not paths:
+            return after
+        sending = parked_writes.ParkedWrites(disk, self.own.files.cluster, self._open_core)
+        self._tasks.start_soon(sending.run, paths, after)
+        return sending.tried

@@ -33,7 +33,7 @@ MAY_BE_OLD = "the machine has lost power, and its program may have synced newer 
 UNSAVED = "an earlier mount could neither apply it nor save it on the local disk"
 
 
-class _WrittenFile(NamedTuple):
+class WrittenFile(NamedTuple):
     """Stands for the file of a write whose data is in its record."""
 
     inode: int
@@ -98,7 +98,7 @@ class JournalContents:
         for record in (*self.records.values(), *self.strays.values()):
             record.renumber(numbers)
             if record.request is None:
-                record.file = _WrittenFile(record.result.inode)
+                record.file = WrittenFile(record.result.inode)
         self.seen = {
             new(at, at): (replace(known, inode=new(at, at)), new(above, above))
             for at, (known, above) in self.seen.items()
@@ -202,7 +202,7 @@ def _record_of(made: Made, earlier: Record | None) -> Record:
         position=made.position,
     )
     if request is None:
-        record.file = _WrittenFile(made.result.inode)
+        record.file = WrittenFile(made.result.inode)
         record.detached = [] if earlier is None else earlier.pieces
         if made.data:
             record.detached.append((made.offset, made.data))

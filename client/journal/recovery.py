@@ -58,7 +58,7 @@ class OfflineFacts(Protocol):
         """Update the cache after a replay has changed these inodes on the servers."""
 
 
-class _Entries(NamedTuple):
+class KnownEntries(NamedTuple):
     """Implements ``EntrySource``."""
 
     known: Places
@@ -118,14 +118,16 @@ class JournalRecovery:
         if (offline := self._offline) is not None:
             contents.sent = max(contents.sent, offline.position(files.id))
             contents.renumber({inode: offline.to_remote(inode) for inode in contents.seen})
-        entries = _Entries(contents.places())
+        entries = KnownEntries(contents.places())
         async with self._open_core(entries) as core:
             await _wait_for_tails(core.meta, contents)
             resumed = await _resume(core.meta, files.id)
             records = contents.unsent(0 if resumed is None else resumed.progress.position)
             unsaved = contents.unsaved()
             if resumed is not None:
-                names = await _names(core.meta, contents, [*unsaved, *records])
+                changes = [*unsaved, *records]
+                old = contents.seen.keys() - {record.created_inode for record in changes}
+                names = await names_of(core.meta, old if changes else ())
                 entries.known.update(names | entries.known)
             for record in unsaved:
                 core.salvage.add(record.for_salvage(TideError(Code.DEVICE_ERROR, UNSAVED)))
@@ -165,7 +167,7 @@ async def _resume(meta: MetaServers, journal: int) -> JournalResumed | None:
         return None
 
 
-async def _attributes(meta: MetaServers, inodes: Collection[int]) -> dict[int, Attributes]:
+async def attributes_of(meta: MetaServers, inodes: Collection[int]) -> dict[int, Attributes]:
     """The attributes of those inodes that exist, and that this machine may see."""
     found: dict[int, Attributes] = {}
 
@@ -184,14 +186,13 @@ async def _wait_for_tails(meta: MetaServers, contents: JournalContents) -> None:
     """The leader recovers the tail of a file before it tells its attributes."""
     records = [record for at, record in contents.records.items() if at >= contents.sent]
     new = {record.created_inode for record in records}
-    await _attributes(meta, {one.result.inode for one in records if one.request is None} - new)
+    await attributes_of(meta, {one.result.inode for one in records if one.request is None} - new)
 
 
-async def _names(meta: MetaServers, contents: JournalContents, records: list[Record]) -> Places:
-    """The entries of the inodes that the changes name only by number, for conflict copies and for
+async def names_of(meta: MetaServers, inodes: Iterable[int]) -> Places:
+    """The entries of inodes that the changes name only by number, for conflict copies and for
     the paths in the record."""
-    new = {record.created_inode for record in records}
-    wanted = sorted(contents.seen.keys() - new) if records else []
+    wanted = sorted(inodes)
     places: Places = {}
     while wanted:
         try:
@@ -227,7 +228,7 @@ async def _check_locks(
     for locked, inodes in sorted(protected.items()):
         is_free = locked not in expected or locked in inherited or await _try_lock(meta, locked)
         checked = (inodes & expected.keys()) - new
-        now = await _attributes(meta, checked)
+        now = await attributes_of(meta, checked)
         if not is_free or any(_is_changed(expected[at], now.get(at)) for at in checked):
             causes[locked] = TideError(Code.FENCED, LOCK_TAKEN)
     for record in records:

@@ -5,7 +5,9 @@ from collections.abc import Collection, Sequence
 from enum import IntEnum
 from typing import Any, NamedTuple, Protocol
 
+from ...fs.attributes import Attributes
 from ...fs.errors import Code, TideError
+from ...fs.messages.base import Message
 from ...fs.messages.meta import Change, MakeSymlink, RemoveXattr, Rename, SetAttributes, SetXattr
 
 
@@ -15,7 +17,8 @@ class Outcome(IntEnum):
     LOST = 0
     """It was not applied."""
     WAITING = 1
-    """Its data waits for space or for a replica. It is lost if its client ends."""
+    """Its data waits for space or for a replica. If its client ends, it is lost unless the next
+    mount can store it (`client/journal/parked_writes.py`)."""
     COPIED = 2
     """Its file is a conflict copy."""
     MERGED = 3
@@ -37,6 +40,14 @@ class Outcome(IntEnum):
         return labels.get(self, "permissions")
 
 
+class Basis(Message):
+    """What the replay rule needs to store WAITING data. ``before``: the file without the data.
+    ``seen``: the file with it, and then the directories above, each with its own directory."""
+
+    before: Attributes
+    seen: list[tuple[Attributes, int]]
+
+
 class LostChange(NamedTuple):
     """One such change. Successive changes of an inode are reported in their order."""
 
@@ -55,6 +66,7 @@ class LostChange(NamedTuple):
     is_link: bool = False
     """``entry`` is a further name of the inode."""
     outcome: Outcome = Outcome.LOST
+    basis: Basis | None = None
 
 
 class WriteError(NamedTuple):

@@ -15,6 +15,8 @@ from struct import Struct
 from ...fs.codec import checksum, decode, pack
 from ...fs.errors import Code, TideError
 from ...fs.messages.base import Message
+from ...fs.ports.disk import File
+from .changes import Basis
 
 FIRST_LINE = b"TideFS lost changes 1\n"
 _HEAD = Struct(f"<{len(FIRST_LINE)}sQQ")
@@ -44,6 +46,7 @@ class SavedChange(Message):
     container: str = ""
     outcome: int = 0
     """An ``Outcome``. The file of a WAITING change has no other, and its client keeps it locked."""
+    basis: Basis | None = None
 
 
 class Batch(Message):
@@ -66,8 +69,34 @@ def encode_index(batch: Batch) -> bytes:
 def read_index(path: Path) -> tuple[Batch, int]:
     """The batch of a file, and the offset of its data. Raises OSError or MALFORMED."""
     with open(os.open(path, os.O_RDONLY | os.O_NOFOLLOW | os.O_NONBLOCK), "rb") as file:
-        line, length, expected = _HEAD.unpack(file.read(_HEAD.size).ljust(_HEAD.size))
-        index = file.read(min(length, os.fstat(file.fileno()).st_size))
-    if line != FIRST_LINE or checksum(index) != expected:
-        raise TideError(Code.MALFORMED, str(path))
-    return decode(Batch, index), _HEAD.size + length
+        head = file.read(_HEAD.size)
+        index = file.read(min(_index_length(head), os.fstat(file.fileno()).st_size))
+    return _decoded(head, index, str(path))
+
+
+async def load_index(file: File) -> tuple[Batch, int]:
+    """Like ``read_index``, through the port. Raises TideError."""
+    head = await file.read(0, _HEAD.size)
+    index = await file.read(_HEAD.size, min(_index_length(head), file.size()))
+    return _decoded(head, index, "its index is damaged")
+
+
+async def load_pieces(file: File, start: int, change: SavedChange) -> list[tuple[int, bytes]]:
+    """The data of a change, each piece with its offset. Raises TideError."""
+    pieces = []
+    for piece in change.pieces:
+        data = await file.read(start + piece.position, piece.length)
+        if checksum(data) != piece.checksum:
+            raise TideError(Code.MALFORMED, "its data is damaged")
+        pieces.append((piece.offset, data))
+    return pieces
+
+
+def _index_length(head: bytes) -> int:
+    return int(_HEAD.unpack(head.ljust(_HEAD.size))[1])
+
+
+def _decoded(head: bytes, index: bytes, detail: str) -> tuple[Batch, int]:
+    if head != _HEAD.pack(FIRST_LINE, len(index), checksum(index)):
+        raise TideError(Code.MALFORMED, detail)
+    return decode(Batch, index), _HEAD.size + len(index)

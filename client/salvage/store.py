@@ -22,7 +22,7 @@ from ...fs.errors import Code, TideError
 from ...fs.ids import ROOT
 from ...fs.limits import DIRTY_MAX_BYTES, NAMES_CACHED_MAX
 from ...fs.ports import Ports
-from ...fs.ports.disk import File
+from ...fs.ports.disk import Disk, File
 from ...fs.ports.disk_real import RealFile
 from ..cache.dentries import Places, path_in
 from ..wholefile.cache_dir import LOST_PREFIX
@@ -124,6 +124,15 @@ class SalvageStore:
         """Before ``serve``: what earlier processes have recorded. A takeover passes on errors."""
         self._earlier = list(changes)
 
+    def earlier_files(self) -> tuple[Disk, list[str]]:
+        """The files that other processes have written, the oldest first. Raises TideError."""
+        disk = self._ports.disk
+        prefix = PurePosixPath(self._locate().lstrip("/"), LOST_PREFIX)
+        names = disk.names(str(prefix.parent)) if disk.exists(str(prefix.parent)) else []
+        found = (name for name in names if name.startswith(prefix.name))
+        earlier = sorted(name for name in found if not name.startswith(prefix.name + self._writer))
+        return disk, [str(prefix.parent / name) for name in earlier]
+
     def add(self, tasks: trio.Nursery, change: LostChange) -> None:
         """See ``Salvage``. The save runs in ``tasks``, even if they are cancelled, or in
         ``wait_saved`` if they have ended."""
@@ -143,10 +152,8 @@ class SalvageStore:
         if linked:
             cause += f". It is another name of {linked}"
         text = cause.encode(errors="backslashreplace")
-        outcome = change.outcome.value
-        pending.changes.append(
-            replace(saved, cause=text, size=change.size, pieces=pieces, outcome=outcome)
-        )
+        saved = replace(saved, cause=text, size=change.size, pieces=pieces, basis=change.basis)
+        pending.changes.append(replace(saved, outcome=change.outcome.value))
         self._start(tasks)
 
     def add_lost_lock(self, tasks: trio.Nursery, inode: int, pid: int) -> None:

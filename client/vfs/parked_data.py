@@ -12,7 +12,8 @@ lease, unless another client has changed the file. If fsync(2) has reported the 
 dropped instead, so that all mounts read the same.
 
 The salvage store has a copy of the data while it is parked, so that later changes may be applied
-(`client/modlog/rule.py`).
+(`client/modlog/rule.py`). If the mount dies, the next one stores that copy
+(`client/journal/parked_writes.py`).
 """
 
 import logging
@@ -22,7 +23,7 @@ from contextlib import suppress
 import trio
 from msgspec.structs import replace
 
-from ...fs.attributes import was_rewritten
+from ...fs.attributes import Attributes, was_rewritten
 from ...fs.errors import Code, TideError
 from ...fs.limits import PARKED_LEASE_MS, PARKED_NAMED_AFTER_MS, PARKED_RETRY_MS
 from ...fs.messages.meta import GetAttributes, Link, Lookup, Rename, RenameFlags
@@ -32,7 +33,8 @@ from ..file_io.file import File
 from ..file_io.file_table import FileTable
 from ..file_io.write_state import Quiesced
 from ..file_io.writer import HANDLED_BY_FLUSH, Writer
-from ..salvage.changes import LostChange, Outcome
+from ..modlog.views import LastSeen
+from ..salvage.changes import Basis, LostChange, Outcome
 from ..servers.interface import MetaServers
 from ..servers.retry import Retry
 from .leases import Leases
@@ -58,6 +60,7 @@ class ParkedData:
         writer: Writer,
         file: File,
         error: TideError,
+        last_seen: LastSeen,
     ) -> None:
         self._backend = backend
         self._metadata = metadata
@@ -81,7 +84,11 @@ class ParkedData:
         self._failed(error)
         file.parked = self
         waiting = LostChange(file.inode, "write", error, file.unsaved.changed_data(), file.size)
-        backend.salvage.add(waiting._replace(outcome=Outcome.WAITING))
+        # Data under a lock may be a part of a transaction, and so must not outlive the lock.
+        # Mode coda has its own inode numbers and versions.
+        is_resumable = not self.owners and backend.write_back.may_park(file.inode)
+        basis = _basis(self._base, last_seen) if is_resumable else None
+        backend.salvage.add(waiting._replace(outcome=Outcome.WAITING, basis=basis))
         log.warning("the last writes to inode %d cannot be stored yet: %s", file.inode, error)
         backend.nursery.start_soon(self._store_eventually)
 
@@ -228,6 +235,19 @@ class ParkedData:
         self._backend.salvage.withdraw(self._file.inode)
         self._backend.write_back.unpark(self._file.inode, is_lost=is_lost)
         self.over.set()
+
+
+def _basis(before: Attributes, last_seen: LastSeen) -> Basis | None:
+    """The later changes in the log overtake the data, so their permissions count as seen."""
+    seen: dict[int, tuple[Attributes, int]] = {}
+    inode = before.inode
+    while inode not in seen and (found := last_seen(inode)) is not None:
+        seen[inode] = found
+        inode = found[1]
+    if not seen:
+        return None
+    last = seen[before.inode][0]
+    return Basis(replace(before, mode=last.mode, uid=last.uid, gid=last.gid), [*seen.values()])
 
 
 async def store_named(meta: MetaServers, files: FileTable, request: Rename | Link) -> None:

@@ -120,7 +120,7 @@ class CoreWriteBackUsers:
     def park(self, file: File, error: TideError) -> None:
         parts = self._parts
         parked_data.ParkedData(
-            parts.backend, parts.metadata, parts.leases, parts.writer, file, error
+            parts.backend, parts.metadata, parts.leases, parts.writer, file, error, self.last_seen
         )
 
     async def store_parked(self, request: Rename | Link) -> None:
