@@ -90,6 +90,8 @@ class Connectivity:
         self._steady_ms = STEADY_MS
         self._back_ns = now_ns - STABLE_MS * NS_PER_MS
         """When the disconnected state last ended."""
+        self._was_slow = True
+        """Whether the measurements, and not just an order, have led to the present state."""
 
     # --- events
 
@@ -157,6 +159,7 @@ class Connectivity:
         state = phase.state
         if state is self.state:
             return
+        self._was_slow = self._is_slow(now_ns)
         if state is State.DISCONNECTED and self._is_silent(now_ns):
             is_stable = now_ns - self._back_ns >= STABLE_MS * NS_PER_MS
             self._steady_ms = STEADY_MS if is_stable else min(2 * self._steady_ms, STEADY_MAX_MS)
@@ -178,7 +181,7 @@ class Connectivity:
         return since_ns is not None and now_ns - since_ns >= self._steady_ms * NS_PER_MS
 
     def _is_slow(self, now_ns: int) -> bool:
-        if self.state is not State.WEAK:
+        if self.state is not State.WEAK or not self._was_slow:
             return self.round_trip_ms > SLOW_MS
         is_lossy = now_ns - self._missed_ns < STEADY_MAX_MS * NS_PER_MS
         return is_lossy or self.round_trip_ms > FAST_MS

@@ -132,6 +132,16 @@ def test_a_forced_state_lasts_until_it_is_cancelled():
     assert following(connectivity, 51_000 * NS_PER_MS, unsent=True).state is State.REINTEGRATING
 
 
+def test_an_earlier_lost_reply_does_not_prolong_a_forced_weak_connection():
+    connectivity = Connectivity(0)
+    states = drive(
+        lambda at: None if 5 < at < 6.5 else 2, 15, connectivity, order_at=(10, Order.WEAK)
+    )
+    assert kinds(states) == [CONNECTED, WEAK]
+    connectivity.order = Order.NONE
+    assert following(connectivity, 16_000 * NS_PER_MS, unsent=False).state is CONNECTED
+
+
 def test_a_stalled_process_probes_before_it_disconnects():
     connectivity = Connectivity(0)
     connectivity.answered(1_000 * NS_PER_MS, 2)
