@@ -7,11 +7,13 @@ import os
 import signal
 import socket
 from collections.abc import Callable
+from functools import partial
 from typing import Any, cast
 
 import trio
 from hypercorn.config import Config
 from hypercorn.trio import serve
+from starlette.types import ASGIApp, Message, Receive, Scope, Send
 
 from ...fs.ports.clock import RealClock
 from ...fs.ports.randomness import RealRandomness
@@ -64,7 +66,7 @@ async def run(
                 context = Context(AsyncAdmin(connection), connection, Feeds(nursery), nursery)
                 app = application(context, secret, allow_changes=allow_changes)
                 config.bind = [f"fd://{os.dup(listener.fileno())}"]
-                await nursery.start(serve, cast(Any, app), config)
+                await nursery.start(serve, cast(Any, partial(_closing_unfinished, app)), config)
                 try:
                     on_ready(f"http://{HOST}:{address[1]}/?secret={secret.text}")
                     await anext(signals)
@@ -73,13 +75,31 @@ async def run(
                     _shut_down_sockets(address)
 
 
-def _shut_down_sockets(address: tuple[str, int]) -> None:
-    """Shut down all connections to an address. Hypercorn shields each send from cancellation
-    (hypercorn/trio/tcp_server.py), so a paused download or a frozen tab would prevent the exit."""
+async def _closing_unfinished(app: ASGIApp, scope: Scope, receive: Receive, send: Send) -> None:
+    """Close the connection of a response that ends early, so that its reader does not wait for the
+    rest. Hypercorn 0.19 leaves it open (``_maybe_recycle`` in hypercorn/protocol/h11.py)."""
+    is_unfinished = False
+
+    async def noting(message: Message) -> None:
+        nonlocal is_unfinished
+        await send(message)
+        is_unfinished = message["type"] == "http.response.start" or message.get("more_body", False)
+
+    try:
+        await app(scope, receive, noting)
+    finally:
+        if is_unfinished:
+            _shut_down_sockets(scope["server"], scope["client"])
+
+
+def _shut_down_sockets(address: tuple[str, int], peer: tuple[str, int] | None = None) -> None:
+    """Shut down the connections to an address, or only that of a ``peer``. Hypercorn shields each
+    send from cancellation (hypercorn/trio/tcp_server.py), so a paused download or a frozen tab
+    would prevent the exit."""
     for name in os.listdir("/proc/self/fd"):
         with contextlib.suppress(OSError):
             if not os.readlink(f"/proc/self/fd/{name}").startswith("socket:"):
                 continue
             with socket.socket(fileno=os.dup(int(name))) as connection:
-                if connection.getsockname() == address and connection.getpeername():
+                if connection.getsockname() == address and peer in (connection.getpeername(), None):
                     connection.shutdown(socket.SHUT_RDWR)
