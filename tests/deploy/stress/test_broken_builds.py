@@ -44,7 +44,7 @@ BUGS = {
     ),
     "a recall is skipped": Bug(
         "metaserver/sessions/arbiter.py",
-        "leases.conflicts(session, written) or ",
+        "self._leases.conflicts(session, written) or ",
         "",
         "registers",
         "none",
