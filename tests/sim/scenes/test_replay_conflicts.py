@@ -88,7 +88,7 @@ async def replace_by_rename(user, data):
 )
 @pytest.mark.parametrize("mode", BUFFERING_MODES)
 def test_a_conflict_keeps_both_versions(mode, mine, theirs, size, stores):
-    own = b"m" * (10 if mine is rewrite else size)  # a larger rewrite is not buffered
+    own = b"m" * (size if mine is create_anew else 10)  # a larger replacement is not buffered
 
     async def scene(stage):
         user, other = await two_mounts(stage, mode)
