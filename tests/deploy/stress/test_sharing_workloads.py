@@ -40,6 +40,29 @@ def test_a_local_disk_passes(tmp_path, name, guarantees, mounts):
         assert not round_.excuses()
 
 
+@pytest.mark.parametrize(
+    ("is_synced", "seen", "is_allowed"),
+    [(True, 2, True), (True, 1, False), (False, 1, True), (False, 2, False)],
+)
+def test_an_fsync_publishes_a_file_that_stays_open(is_synced, seen, is_allowed):
+    def step(mount, at_s):
+        return WorkloadStep(mount, "call", at_s, at_s + 1)
+
+    writer, reader = (StressMount(name, "", "afs") for name in ("m1", "m2"))
+    file = shared_register.OpenFile(step("m1", 2), writable=True, closed=step("m1", 20))
+    first = shared_register.WriteCall(1, step("m1", 0), ExposedChange(writer, 0, 1))
+    file.latest = shared_register.WriteCall(2, step("m1", 4), ExposedChange(writer, 4, 21), file)
+    file.latest.synced = step("m1", 6) if is_synced else None
+    opened = shared_register.OpenFile(step("m2", 10), writable=False)
+    read = shared_register.ReadCall((seen,), step("m2", 12), reader, opened)
+    register = shared_register.Register("x", True, writes=[first, file.latest], reads=[read])
+    checker = shared_register.RegisterChecker(register, "afs", Exposure())
+    if is_allowed:
+        assert checker.check_order() == 1
+    else:
+        assert violated(checker.check_order) == shared_register.SESSION_SEMANTICS
+
+
 def test_a_local_disk_has_no_session_semantics(tmp_path):
     with local_round("registers", tmp_path, "afs") as round_:
         guarantee = violated(lambda: (round_.run(100), round_.check()))

@@ -7,7 +7,7 @@ history must be linearizable (``close_to_open.py``):
 |---|---|---|---|
 | strict, uncached | the call | the call | the call |
 | nfs | since the open | until the close | since its time to live |
-| afs, coda | the open | the close, for the last write before it | the call |
+| afs, coda | the open | the next fsync or close, for the last write before it | the call |
 
 A write that a fault may have lost can take effect at any later time, or never.
 """
@@ -34,7 +34,7 @@ from .register import UNIQUE_VALUES
 
 LATEST = "a read returns the latest write"
 CLOSE_TO_OPEN = "an open sees every write that was closed before it"
-SESSION_SEMANTICS = "an open sees the version of the latest close"
+SESSION_SEMANTICS = "an open sees the version of the latest close or fsync"
 UNCHANGING = "an open file shows no writes of other mounts"
 UNTORN = "a read returns no mixture of two writes"
 LATEST_NAME = "names and attributes are up to date"
@@ -54,12 +54,13 @@ class OpenFile:
 
 @dataclass
 class WriteCall:
-    """``file``: None for a name or an attribute."""
+    """``file``: None for a name or an attribute. ``synced``: an fsync(2) that has followed."""
 
     value: int
     step: WorkloadStep
     change: ExposedChange
     file: OpenFile | None = None
+    synced: WorkloadStep | None = None
 
 
 @dataclass
@@ -297,8 +298,8 @@ class RegisterChecker:
             (called, published) = self._period(write)
             mount = number(write.change.mount)
             recorded = history.write(mount, name, write.value, called, len(evidence))
-            closed = write.file.closed if write.file and published != _end(write.step) else None
-            evidence.append([write.step, *([closed] if closed else [])])
+            publication = self._publication(write) if published != _end(write.step) else None
+            evidence.append([write.step, *([publication] if publication else [])])
             if write.value in self._certain:
                 recorded.published = published
                 recorded.returned = published if self._has_whole_files else _end(write.step)
@@ -339,7 +340,7 @@ class RegisterChecker:
                 guarantee_of(self._register, self._mode), detail, [read.step], [self._register.name]
             )
         if self._is_unpublished(write) and write.file is not read.file:
-            detail = f"{read.mount.name} read {value} from {name}, which no close has published"
+            detail = f"{read.mount.name} read {value} from {name}, which was never published"
             raise ViolationError(
                 SESSION_SEMANTICS, detail, _shown([write.step, read.step]), [self._register.name]
             )
@@ -360,21 +361,30 @@ class RegisterChecker:
 
     def _is_unpublished(self, write: WriteCall) -> bool:
         """Whether the value was overwritten in a local copy, so that no other mount can see it."""
-        if not (self._has_whole_files and write.file and write.value in self._certain):
+        if write.synced or not (self._has_whole_files and write.file):
+            return False
+        if write.value not in self._certain:
             return False
         last = write.file.latest
         return last is not None and write.value not in (
             last.values if isinstance(last, ReadCall) else (last.value,)
         )
 
+    def _publication(self, write: WriteCall) -> WorkloadStep | None:
+        """The call after which the opens of other mounts must see a write."""
+        if write.synced and self._has_whole_files:
+            return write.synced
+        return write.file.closed if write.file else None
+
     def _period(self, write: WriteCall) -> tuple[float, float]:
         began_s = write.step.began_s
         file = write.file
         if file is None or not (self._has_whole_files or self._mode == "nfs"):
             return began_s, _end(write.step)
-        if self._has_whole_files and file.closed and write.value in self._certain:
-            began_s = file.closed.began_s
-        return began_s, _end(file.closed)
+        publication = self._publication(write)
+        if self._has_whole_files and publication and write.value in self._certain:
+            began_s = publication.began_s
+        return began_s, _end(publication)
 
     def _optional_until(self, write: WriteCall, last_s: float) -> float:
         """Until when opens in ``nfs`` may miss a write, although another mount has read it. Only

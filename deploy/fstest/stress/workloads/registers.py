@@ -171,7 +171,9 @@ class Registers(Workload):
             file.latest = WriteCall(value, step, change, file)
             self._registers[name].writes.append(file.latest)
             os.pwrite(handle.descriptor, encoded(value, FILES[name][0]), 0)
-        self._shared.end_write(worker, name, syncs=worker.rng.random() < SYNCS)
+        # A given mount may have the option fsync=local, with which fsync(2) publishes nothing.
+        may_sync = not (self.setting.plan.paths and worker.mount.mode in WHOLE_FILE_MODES)
+        self._shared.end_write(worker, name, syncs=worker.rng.random() < SYNCS and may_sync)
 
     def _close(self, worker: Worker, name: str) -> None:
         handle = self._shared.close(worker, name)

@@ -9,7 +9,7 @@ from pathlib import Path
 from ...testbed.time_source import now_s
 from ..checkers.costs import Harm
 from ..checkers.exposure import WHOLE_FILE_MODES, ExposedChange, Exposure
-from ..checkers.shared_register import OpenFile
+from ..checkers.shared_register import OpenFile, WriteCall
 from ..model import WorkloadStep
 from ..worker import ConnectedPeriods, Worker
 from .file_calls import sync_directory
@@ -99,7 +99,9 @@ class SharedFiles:
             commit(handle.changes[-1:], synced=False)
         handle.is_synced = syncs
         if syncs:
-            with worker.operation(f"fsync {name}", file=name, syncs_since_s=0):
+            with worker.operation(f"fsync {name}", file=name, syncs_since_s=0) as step:
+                if isinstance(handle.file.latest, WriteCall):
+                    handle.file.latest.synced = step
                 os.fsync(handle.descriptor)
             if mode not in WHOLE_FILE_MODES:
                 commit(handle.changes, synced=True)
