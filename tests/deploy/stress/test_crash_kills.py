@@ -92,7 +92,8 @@ async def test_a_real_kill_leaves_one_of_the_enumerated_states(mode):
 
 async def test_a_replay_that_omits_the_last_change_leaves_none_of_them(tmp_path, monkeypatch):
     """Only a power loss may leave such a state."""
-    defect = "client/journal/reader.py", "        return records\n", "        return records[:-1]\n"
+    right = "interrupted.add(record.result.inode)\n        return records"
+    defect = "client/journal/reader.py", right, f"{right}[:-1]"
     script = "for name in a b c d e f g h; do echo data >$name; done; echo done"
     plan = replace(plan_in("strict"), prepare="true", commands=[script])
     async with testbeds.open_testbed(plan, print) as testbed:
