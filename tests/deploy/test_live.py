@@ -143,7 +143,7 @@ def test_one_server_in_the_foreground_and_its_port_in_use(role, cluster, tidefs_
     second = home / "second.toml"
     text = (home / "config.toml").read_text()
     text = text.replace(f'"{home}/data"', f'"{home}/other"').replace("/ready", "/ready2")
-    second.write_text(text.replace(f'"unix:{found.socket_directory() / member.name}.sock", ', ""))
+    second.write_text(text.replace(f"/{member.name}.sock", "/second.sock"))
     if role == "metaserver":
         tidefs_command("metaserver", "--config", second, "--format")
     done = subprocess.run(

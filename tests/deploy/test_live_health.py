@@ -122,7 +122,7 @@ def test_a_mount_with_unsent_data_is_shown_and_then_its_death(make_cluster, wait
     assert cluster.healthy()
     shown = cluster.call("status", point, check=False)
     assert (shown.returncode, "warning MOUNT_DEAD" in shown.stdout) == (Exit.FAILURE, True)
-    assert "may be lost" in cluster.umount(point).stderr
+    assert "may be incomplete" in cluster.umount(point).stderr
 
 
 def test_a_stopped_chunkserver_with_the_last_replica_is_not_drained(make_cluster, wait_until):
