@@ -16,7 +16,7 @@ from tidefs.fs.codec import convert, pack, unpack
 from tidefs.fs.fingerprints import new_digest
 from tidefs.fs.limits import CHUNK_BYTES, FRAME_HEADER_MAX_BYTES, INLINE_MAX_BYTES, LOCK_END
 from tidefs.fs.messages import chunk, meta, modlog
-from tidefs.fs.messages.base import Notice
+from tidefs.fs.messages.base import Embedded, Notice
 from tidefs.tests.rights_table import asked
 from tidefs.tests.sim.harness.ports import EPOCH_NS
 
@@ -55,6 +55,7 @@ ACL = acl.encode(
 LENGTHS = (0, 2, 65, 257, 1_025, 20_000)
 _DIRECTORIES = {"parent", "new_parent", "directory", "root", "volume"}
 _INODES = {"inode", "inodes", "source", "open_inodes", "claims", "overwritten"}
+_PARTS = chunk.DescribeReplica, chunk.SetVersion, chunk.CopyChunk
 _RECORDS = inspect.StructType | inspect.NamedTupleType
 _SMALL = {
     "first",
@@ -265,10 +266,11 @@ class Hostile:
         return made
 
     def _nested(self, info, subject, leaves):
-        """A message in a message. Steps and changes hold whole requests."""
+        """A message in a message. Steps, parts and changes hold whole requests."""
         choose = self._numbers.choice
-        if info.cls is meta.Step:
-            kind = choose([one for one in kinds() if one is not meta.Compound])
+        if info.cls in (meta.Step, Embedded):
+            others = [one for one in kinds() if one not in (meta.Compound, chunk.Together)]
+            kind = choose(others if info.cls is meta.Step else [*_PARTS, choose(others)])
             return [kind.METHOD, self._plausible_fields(kind, leaves)[0]]
         if info.cls is chunk.ChunkSource:
             names = ("handle", "version", "capability")
