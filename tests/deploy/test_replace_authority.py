@@ -270,8 +270,7 @@ def test_a_list_that_changes_during_the_question_is_shown_again(embedded, monkey
     done = CliRunner().invoke(tidefs, ["access", "replace-authority", str(embedded.directory)])
     assert done.exit_code == 0, done.output
     first, second = done.output.split("have changed meanwhile")
-    assert "revoked: late" not in first
-    assert "revoked: late" in second
+    assert [bool(re.search("revoked: .*late", said)) for said in (first, second)] == [False, True]
 
 
 def test_removing_a_machine_with_a_metaserver_recommends_a_replacement(embedded):
@@ -299,7 +298,7 @@ def test_a_machine_enrolled_by_release_0_2_is_reported_refused_and_readmitted(st
     release = unpack("0.2")
     cluster = LiveCluster(stage / "cluster", release)
     cluster.up("--chunkservers", 1, "--address", "127.0.0.1")
-    laptop, source = let_in(cluster, "laptop", release=release)
+    laptop, source = let_in(cluster, "laptop", limits=(), release=release)
     (laptop.point / "file").write_bytes(data := os.urandom(300_000))
     cluster.umount(laptop.point)
     cluster.down()

@@ -105,8 +105,9 @@ def _availability(leader: Leader) -> Iterator[Alert]:
     up = len(leader.chunkservers.up())
     can_write = up >= min(wanted, leader.config.replicas_min)
     if not can_write or up + len(down.keys() & planned) < wanted:
-        cause = f"{count(up, 'chunkserver is', 'chunkservers are')} up,"
-        cause += f" {count(wanted, 'replica is', 'replicas are')} wanted"
+        servers = count(up, "chunkserver is", "chunkservers are")
+        replicas = count(wanted, "replica is wanted", "replicas are wanted")
+        cause = f"{servers} up, {replicas}"
         if not can_write:
             cause += (
                 ", and writes wait (`rm` or `mv` of a file that a program is writing blocks its"
