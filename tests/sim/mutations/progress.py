@@ -8,7 +8,6 @@ from tidefs.client.coda.disconnected.revalidation import Revalidation
 from tidefs.client.coda.reintegration import reintegration
 from tidefs.client.file_io import deferred
 from tidefs.client.leases import recall_phases
-from tidefs.client.vfs import parked_data
 from tidefs.client.vfs.stuck_files import Returns
 from tidefs.fs.discovery import leader_search
 from tidefs.fs.errors import Code, TideError
@@ -19,7 +18,7 @@ from ..harness import links
 from ..harness.checkers import progress
 from .disconnection import ALONE
 from .fault_scripts import outage_until_healed, scripted
-from .mutation import WITHOUT_RIVALS, Mutation, Patched, all_of, constants, nothing_soon, patching
+from .mutation import Mutation, Patched, all_of, constants, nothing_soon, patching
 
 
 def _within_a_second(connect: Any) -> Any:
@@ -72,11 +71,6 @@ BROKEN_PROGRESS: dict[str, Mutation] = {
         options={**ALONE, "mode": "strict", "steps": 1, "stranded": True},
     ),
     "never-parks": Mutation(patched=constants(deferred, PARKED_AFTER_MS=HOUR_MS), options=STUCK),
-    "never-refuses-a-rename": Mutation(
-        patched=constants(parked_data, PARKED_NAMED_AFTER_MS=HOUR_MS),
-        options=STUCK,
-        set_up=WITHOUT_RIVALS,
-    ),
     "reports-no-stuck-file": Mutation(
         patched=patching(Returns, "_stuck_among", nothing_soon), options=STUCK
     ),

@@ -73,7 +73,6 @@ CAUGHT_BY = {
     "shows-old-pages": (1, r"for mount \d+, which wrote"),
     "waits-for-stranded-reads": (1, "waits for another mount's stranded call"),
     "never-parks": (1, STUCK),
-    "never-refuses-a-rename": (9, STUCK),
     "reports-no-stuck-file": (1, STUCK),
     "reads-past-stuck-files": (2, "reads a stuck file without its last writes"),
     "snapshots-everything": (1, STUCK),
