@@ -10,6 +10,7 @@ from typing import Any
 from fsspec.implementations.local import LocalFileSystem
 
 from ....client.api.collecting import CollectedFiles, FilesAhead, small_contents
+from ....client.api.paths import AnyPath
 from ....client.api.results import identity_of
 from ....fs import local_paths
 from ....fs.snapshot_inodes import is_in_snapshot
@@ -106,7 +107,7 @@ class _Directories:
         self._known.add(path)
         return True
 
-    def _may_collide(self, file: str) -> bool:
+    def _may_collide(self, file: AnyPath) -> bool:
         return file in self._known or os.path.dirname(file) not in self._created
 
 
