@@ -9,6 +9,9 @@ The call waits where that of a connected mount does (`client/cache/claim_rule.py
 phase DISCONNECTED. If the change is blocked, the call waits for the upload or the move. It fails if
 space is lacking, because only a user can end that wait. A change that the sender does not reach in
 time remains an ordinary one.
+
+While the changes of a repository are compared as a whole (`reintegration/repositories.py`), no call
+hastens them. A conflict would exchange the control directory in the middle of a command.
 """
 
 import logging
@@ -20,7 +23,7 @@ from typing import Any
 
 from msgspec.structs import asdict, replace
 
-from ....fs.attributes import Attributes
+from ....fs.attributes import Attributes, Kind
 from ....fs.errors import Code, TideError
 from ....fs.messages.base import Message, Request
 from ....fs.messages.meta import Change, EntryReply, Link, Open
@@ -29,6 +32,7 @@ from ...servers.session import opens
 from ..tree.records import EntryKey, entries_of
 from .connection import Connection
 from .connectivity import Connectivity
+from .control_directories import ControlDirectories, Role
 from .emulator import Emulator
 from .inode_numbers import InodeNumbers
 from .mount_parts import MountParts
@@ -78,6 +82,8 @@ class ExclusiveCreations:
         self._names: deque[EntryKey] = deque(maxlen=NAMES_MAX)
         self._overdue = 0
         """The last change whose call gave up. Further calls would wait behind it in vain."""
+        self._unsent_repository = 0, 0
+        """A control directory and one of its changes, which saves the search while it is logged."""
 
     @property
     def awaited_until(self) -> int:
@@ -104,7 +110,7 @@ class ExclusiveCreations:
         numbers = self._log.changes_at(entries_of(request)[-1])
         if not numbers or self._connectivity.phase is ConnectionPhase.CONNECTED:
             return reply
-        if self._must_wait(excludes_in(request)):
+        if self._must_wait(excludes_in(request)) and not self._would_send_repository(request):
             creation = _Creation(request, self._log.end)
             await self._wait(numbers[-1], creation)
             if creation.error is not None:
@@ -119,6 +125,34 @@ class ExclusiveCreations:
         if phase is ConnectionPhase.DISCONNECTED or self._numbers.is_local_only(directory):
             return False
         return not self._connection.is_unsent(self._overdue)
+
+    def _would_send_repository(self, request: Change[Any]) -> bool:
+        """Whether a wait for a creation would begin to send the changes of a control directory.
+        Those that are blocked have been compared."""
+        controls = ControlDirectories(self._log)
+        place = controls.of_entry(entries_of(request)[-1])
+        if place is None:
+            return False
+        number = self._first_unsent(controls, place.top)
+        return number is not None and not self._connection.is_blocked(number)
+
+    def _first_unsent(self, controls: ControlDirectories, top: int) -> int | None:
+        """A change of data or caches in a control directory that is compared as a whole."""
+        is_offline = self._connectivity.phase.locks_are_local
+        end = self._log.end if is_offline else self._log.offline_until
+        known_top, number = self._unsent_repository
+        if known_top == top and number < end and self._log.has(number):
+            return number
+        for inode in self._log.touched():
+            number = min(self._log.trail(inode).own, default=end)
+            known, entry = self._tree.inode(inode), self._tree.entry(inode)
+            if number >= end or known is None or known.kind is Kind.DIRECTORY or entry is None:
+                continue
+            place = controls.of_entry(entry)
+            if place and place.top == top and place.role in (Role.DATA, Role.CACHE):
+                self._unsent_repository = top, number
+                return number
+        return None
 
     async def _wait(self, number: int, creation: _Creation) -> None:
         self.awaited[number] = creation
