@@ -419,9 +419,9 @@ def test_late_data_of_several_files_arrives_beside_a_busy_reader(lost):
 # --- lack of space
 
 
-@pytest.mark.parametrize("is_buffered", [True, False])
+@pytest.mark.parametrize("is_at_once", [True, False])
 @pytest.mark.parametrize("mode", ["strict", "afs", "coda"])
-def test_a_save_on_full_disks_leaves_the_old_file(mode, is_buffered):
+def test_a_save_on_full_disks_leaves_the_old_file(mode, is_at_once):
     async def scene(stage):
         user, new = await buffering(stage, mode), b"n" * 40 * KIB
         fill(stage.cluster.chunkservers[0])
@@ -429,8 +429,10 @@ def test_a_save_on_full_disks_leaves_the_old_file(mode, is_buffered):
         file = await user.create((b"new",), 0o644)
         await file.write(0, new)
         await file.close()
-        if is_buffered:
+        if is_at_once and mode == "coda":  # only this mode buffers such a rename
             await user.rename((b"new",), A, 0)
+        elif is_at_once:
+            assert await error_of(user.rename((b"new",), A, 0)) is Code.NO_SPACE
         await trio.sleep(PARKED_S)
         assert await error_of(user.rename((b"new",), A, 0)) is Code.NO_SPACE
         await user.unlink(B)  # a later deletion passes

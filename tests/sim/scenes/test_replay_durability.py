@@ -80,19 +80,19 @@ def test_all_later_changes_are_given_up_if_a_loss_cannot_be_saved(stores):
 
 
 @pytest.mark.parametrize("mode", BUFFERING_MODES)
-def test_a_save_with_a_backup_leaves_a_file_on_full_disks(mode, stores):
+def test_a_save_with_a_backup_fails_on_full_disks_and_loses_nothing(mode, stores):
     async def scene(stage):
         user, new = await buffering(stage, mode), b"n" * 40 * KIB
         fill_disks(stage)
         await trio.sleep(1)  # a chunkserver caches its free space
         await save(user, (b"a.new",), new)
         await user.rename(A, (b"a.bak",), 0)
-        await user.rename((b"a.new",), A, 0)
+        assert await error_of(user.rename((b"a.new",), A, 0)) is Code.NO_SPACE
+        await user.rename((b"a.bak",), A, 0)
         await user.unlink(B)
         await user.vfs.core.write_back.flush()
-        waiting, *lost = stores[0].changes
+        (waiting,) = stores[0].changes
         assert (waiting.outcome, list(waiting.pieces)) == (Outcome.WAITING, [(0, new)])
-        assert [change.what for change in lost] == ["rename", "rename"]
         files = len(stores[0].files())
         stage.cluster.chunkservers[0].disk.capacity_bytes += 2 * GIB
         await trio.sleep(4 * PARKED_RETRY_MS / 1000)
