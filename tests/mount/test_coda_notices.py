@@ -61,7 +61,7 @@ def test_refused_work_is_reported_everywhere_and_can_be_exported(embedded, offic
     call("salvage", point, stage / "out")
     exported = stage / "out" / "files" / "small" / "thesis"
     assert exported.read_bytes() == large
-    assert (exported.stat().st_mode & 0o777, exported.stat().st_mtime) == (0o750, 10**9)
+    assert (exported.stat().st_mode & 0o777, exported.stat().st_mtime) == (0o700, 10**9)
 
 
 def test_a_pause_is_reported_everywhere_and_loses_nothing(embedded, office, stage):
