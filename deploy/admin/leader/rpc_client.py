@@ -59,6 +59,7 @@ class RpcClient:
 
     async def _reach(self, addresses: Sequence[str], timeout_ms: int) -> Peer:
         failure = TideError(Code.DISCONNECTED, "no address of a metaserver is known")
+        other_release = None
         with connect_timeout(timeout_ms, HANDSHAKE_ROUND_TRIPS):
             for address in addresses:
                 failure = TideError(
@@ -68,7 +69,9 @@ class RpcClient:
                     return await self._peer(address)
                 except TideError as error:
                     failure = error
-        raise failure
+                    if error.code is Code.WRONG_PROTOCOL:  # only the socket names the release
+                        other_release = other_release or error
+        raise other_release or failure
 
     async def _peer(self, address: str) -> Peer:
         if peer := self._open_peer(address):
