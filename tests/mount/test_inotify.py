@@ -406,7 +406,7 @@ def test_the_replayer_leaves_a_file_system_that_covers_the_mount_alone(standing)
             assert os.listdir(here) == ["file"]
         finally:
             os.close(descriptor)
-            subprocess.run(["umount", point], check=True)
+            subprocess.run(["umount", "--lazy", point], check=True)  # the replayer may examine it
 
 
 @pytest.mark.parametrize("end", ["umount", "kill"])

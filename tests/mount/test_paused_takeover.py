@@ -59,7 +59,10 @@ def test_a_refused_mount_is_taken_over_with_its_work(this, stage, mode, wait_unt
         refusal = program.error_of("fcntl.flock(open('warm0'), fcntl.LOCK_EX | fcntl.LOCK_NB)")
         assert "BlockingIOError" in refusal
         program.do("os.fsync(new); os.close(new); os.fsync(old); os.close(old); os.chdir('/')")
-    assert "salvage" not in later.umount(point).stdout
+    if mode == "coda":  # it has gone offline, and an unmount would leave its changes in the cache
+        later.call("reconnect", point)
+    unmounted = later.umount(point)
+    assert "salvage" not in unmounted.stdout + unmounted.stderr
     assert ("replayed" in check_log(this, point)) == (mode in ("strict", "afs"))
     work = later.mount("other") / "work"
     assert (work / "new").read_bytes() == LARGE + b"end"

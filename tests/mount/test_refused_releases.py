@@ -42,8 +42,10 @@ def test_old_clients_are_refused(release, stage):
     new.up("--chunkservers", 1)
     point = new.mount()
     (stage / "other").mkdir()
-    for words in ("mount", addresses(new), stage / "other"), ("status", addresses(new)):
+    socket, tcp = addresses(new).split(",")
+    for words in ("mount", socket, stage / "other"), ("status", socket):
         check_refused(old, *words, release=release, remedy=REMOUNT)
+    assert "use the same release as the server" in old.call("status", tcp, check=False).stderr
     takeover = old.call("mount", "--takeover", addresses(new), point, check=False)
     assert takeover.returncode
     assert "later release" in " ".join(takeover.stderr.split())
