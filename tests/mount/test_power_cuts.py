@@ -97,7 +97,7 @@ def work_until_the_cut(cluster, disks, mount, directory, chance):
             logger.wait(chance.uniform(2, 6))
         for disk in chance.sample(disks, len(disks)):
             disk.cut_power()
-        kill_and_wait(*pids)
+        kill_and_wait(*pids, missing_ok=True)  # a server ends when its disk fails
     subprocess.run(["umount", "--lazy", mount], check=True)
     for disk in disks:
         trio.run(disk.reboot)

@@ -45,7 +45,7 @@ def test_old_clients_are_refused(release, stage):
     socket, tcp = addresses(new).split(",")
     for words in ("mount", socket, stage / "other"), ("status", socket):
         check_refused(old, *words, release=release, remedy=REMOUNT)
-    assert "use the same release as the server" in old.call("status", tcp, check=False).stderr
+    assert "use the same release as the server" in old.call("status", tcp, check=False).stdout
     takeover = old.call("mount", "--takeover", addresses(new), point, check=False)
     assert takeover.returncode
     assert "later release" in " ".join(takeover.stderr.split())

@@ -70,7 +70,7 @@ def test_the_writes_of_a_program_are_published_when_it_exits(mount):
 
 
 def test_a_mapping_is_published_at_close(mount, wait_until):
-    one, two = mount("one"), mount("two")
+    one, two = mount("one", "-ofsync=local"), mount("two")
     (one / "file").write_bytes(bytes(20_000))
     with open(one / "file", "r+b") as file, mmap.mmap(file.fileno(), 0) as mapping:
         mapping[10_000:10_005] = b"bytes"
@@ -80,7 +80,7 @@ def test_a_mapping_is_published_at_close(mount, wait_until):
 
 
 def test_a_child_that_inherits_a_mapped_file_does_not_publish_it(mount):
-    one, two = mount("one"), mount("two")
+    one, two = mount("one", "-ofsync=local"), mount("two")
     (one / "file").write_bytes(b"old")
     with open(one / "file", "r+b") as file, mmap.mmap(file.fileno(), 0) as mapping:
         mapping[:] = b"new"
@@ -122,13 +122,13 @@ def test_synced_data_is_published_after_a_crash(mount, wait_until):
     wait_until(lambda: (two / "file").read_bytes() == b"synced")
 
 
-def test_no_cache_below_the_mount_itself(make_cluster, stage, tidefs_command):
+def test_a_cache_below_the_mount_point_stays_on_the_local_disk(make_cluster, stage):
     cluster = make_cluster()
-    (stage / "one").mkdir()
-    words = ("--mode", "afs", "-o", f"cache_dir={stage}/one/cache")
-    said = tidefs_command("mount", cluster.directory, stage / "one", *words, check=False)
-    assert said.returncode != 0
-    assert "choose a directory on a local disk" in said.stderr
+    point = cluster.mount("one", "--mode", "afs", "-o", f"cache_dir={stage}/one/cache")
+    (point / "file").write_bytes(data := os.urandom(40_000))
+    assert os.listdir(point) == ["file"]
+    cluster.umount(point)
+    assert any(path.read_bytes() == data for path in point.glob("cache/*/c/*"))
 
 
 # --- passthrough reads

@@ -129,6 +129,7 @@ def test_the_volume_command(make_cluster, volume, wait_until):
     ]
     assert volume("quota", cluster, "team", "none").stdout == "volume team at /team\n"
     assert volume("mount", cluster, "apart", "/apart").stdout == "volume apart at /apart\n"
+    cluster.call("chunkserver", "add", cluster.directory)
     assert volume("set", cluster, "apart", "--mode", "none", "--copies", "2").returncode == 0
     assert used(volume, cluster, "apart")["copies"] == 2
 
