@@ -53,6 +53,7 @@ log = logging.getLogger(__name__)
 OpenReintegrationSession = Callable[[], AbstractAsyncContextManager[Core]]
 """Opens a client that talks directly to the servers."""
 
+LINGER_S = 5
 PLAN_TIMEOUT_MS = 10_000
 
 
@@ -183,7 +184,9 @@ class Reintegration:
         self._sent = 0
         log.info("%d changes are sent", len(self._log))
         async with sender.running():
-            while self._may_send():
+            is_awaited = False
+            while self._may_send() or (is_awaited and await self._expect_more()):
+                is_awaited = self._servers.awaited_until > self._first_sendable()
                 self._report_closes()
                 await self._record_sender(core.meta.session)
                 # Outcomes in doubt are settled before any plan, or a change could apply twice.
@@ -210,6 +213,20 @@ class Reintegration:
                 self._connection.decide()
                 if self._log and not is_busy:
                     await self._connection.wait_for_work(RETRY_MIN_S)
+
+    async def _expect_more(self) -> bool:
+        """Retain the session of a weakly connected mount for a moment, and return whether a change
+        is due. A program that has waited for one change, as in fsync(2), soon waits for another,
+        and a new session costs more round trips than a transaction."""
+        until_s = trio.current_time() + LINGER_S
+        while self._servers.state is State.WEAK and trio.current_time() < until_s:
+            if self.is_suspended or self._connectivity.is_flushing:
+                return False
+            await self._locks.update(self._connectivity)
+            if self._may_send():
+                return True
+            await self._connection.wait_for_work(RETRY_MIN_S)
+        return False
 
     async def _finish(self, core: Core) -> None:
         """Complete a run of transactions, and prepare to connect if nothing is left."""

@@ -52,6 +52,21 @@ def test_on_a_weak_connection():
     run(scene)
 
 
+def test_a_series_on_a_weak_connection_opens_one_session():
+    async def scene(site):
+        await weaken(site)
+        file, trips = await written(site.laptop, "d/n", b"1"), []
+        for number in range(4):
+            began_s = trio.current_time()
+            await file.write(0, b"%d" % number)
+            await file.fsync()
+            trips.append((trio.current_time() - began_s) / site.link.round_trip_s)
+            await trio.sleep(1)
+        assert max(trips[1:]) < 4, trips
+
+    run(scene)
+
+
 @pytest.mark.parametrize("has_backlog", [False, True])
 def test_on_a_slow_uplink(has_backlog):
     async def scene(site):
