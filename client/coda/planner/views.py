@@ -160,7 +160,11 @@ class _Expected(NamedTuple):
             return last
         if last == _Present(draft).directories(inode):
             return theirs
-        left = {entry[0] for entry in _Servers(draft).shared(inode)}
+        shared = _Servers(draft).shared(inode)
+        lasting = set(draft.tree.names_of(inode))
+        if lasting and lasting <= set(draft.ours.entries(inode)) - set(shared):
+            return theirs  # the servers lack the names that are to stay, and so retain another
+        left = {entry[0] for entry in shared}
         return [*last, *(directory for directory in theirs if directory not in left)]
 
 
