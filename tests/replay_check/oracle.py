@@ -206,7 +206,11 @@ def _check_binary(before, after):
 def _check_order(facts, before, moment):
     """No change applies before the earlier data is durable."""
     durable = holders(moment.tree).keys() | moment.saved | facts.replaced | facts.removed
-    for _, (applied, *_) in facts.authors(before, moment.tree):
+    for key, authors in facts.authors(before, moment.tree):
+        # Successive chmods of one inode are one change, with the mode of the last.
+        is_mode = type(key) is Mode
+        results = (one for one in authors if is_mode and one.after.get(key) == moment.tree[key])
+        applied = next(results, authors[0])
         earlier = facts.steps[: facts.steps.index(applied)]
         # The buffered writes to the chunks of one file are stored together, at the first of them.
         is_joined = applied.writes and any(one.inode == applied.inode == "g" for one in earlier)
