@@ -279,7 +279,12 @@ class Reintegration:
     def _may_send(self) -> bool:
         """Whether the first change can be sent now."""
         state = self._servers.state
-        if self.is_suspended or state not in (State.REINTEGRATING, State.WEAK):
+        if state not in (State.REINTEGRATING, State.WEAK):
+            return False
+        # A takeover waits for the calls in progress, so those that wait for the log must end.
+        if self.is_suspended and not (
+            self._servers.arrivals.awaited_until or self._exclusive.awaited
+        ):
             return False
         first = next(self._log.all(), None)
         return state is State.REINTEGRATING if first is None else self._is_due(*first)

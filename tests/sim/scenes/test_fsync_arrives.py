@@ -67,6 +67,17 @@ def test_a_series_on_a_weak_connection_opens_one_session():
     run(scene)
 
 
+def test_a_sender_that_is_suspended_for_a_takeover_ends_the_calls_that_wait():
+    async def scene(site):
+        await weaken(site)
+        site.parts.reintegration.is_suspended = True
+        with trio.fail_after(AGEING_MS / 1000 - 5):
+            await (await written(site.laptop, "d/n", b"1")).fsync()
+        assert await get(site.office, "d/n") == b"1"
+
+    run(scene)
+
+
 @pytest.mark.parametrize("has_backlog", [False, True])
 def test_on_a_slow_uplink(has_backlog):
     async def scene(site):
