@@ -12,6 +12,7 @@ from tidefs.client.coda.reintegration.sender import Sender
 from tidefs.fs.errors import Code, TideError
 from tidefs.fs.ids import ROOT
 from tidefs.fs.limits import KIB, NEW_DIRECTORY_MS
+from tidefs.fs.messages.meta import RenameFlags
 from tidefs.fs.messages.volumes import CreateVolume, Settings, SetVolume
 
 from ..harness.slow_link import SlowLink
@@ -245,6 +246,16 @@ def test_a_lock_behind_a_removal_that_waits_for_another_volume_is_refused():
         with pytest.raises(TideError) as caught:
             await site.laptop.mkdir(THEIRS, 0o755)
         assert caught.value.code is Code.OVER_QUOTA
+
+    run(ConnectionPhase.BACKGROUND, scene)
+
+
+def test_a_rename_does_not_fail_for_the_quota_of_another_volume():
+    async def scene(site):
+        await site.laptop.unlink(THEIRS)
+        await site.laptop.rename(OURS, THEIRS, RenameFlags.NOREPLACE)
+        await site.connect()
+        assert await names(site.office) == {b"theirs"}
 
     run(ConnectionPhase.BACKGROUND, scene)
 
