@@ -27,8 +27,12 @@ class Holes:
         backend: Backend,
         writer: Writer,
         acquire_write_lease: Callable[[File], Awaitable[None]],
+        *,
+        trusts_size: bool,
     ) -> None:
-        """``acquire_write_lease`` returns when a file may be written."""
+        """``acquire_write_lease`` returns when a file may be written. ``trusts_size``: the mode
+        allows calls to rely on the cached size."""
+        self._trusts_size = trusts_size
         self._acquire_write_lease = acquire_write_lease
         self._backend = backend
         self._writer = writer
@@ -37,7 +41,8 @@ class Holes:
 
     async def punch(self, file: File, start: int, end: int) -> None:
         """Zero the bytes ``start`` to ``end - 1``, up to the end of the file."""
-        if self._lies_within_one_chunk(file, start, end):
+        # If the cached size is too large, the zeros extend the file.
+        if self._trusts_size and self._lies_within_one_chunk(file, start, end):
             await self._write_zeros(file, start, end)
             return
         length = await self._punch(file, start, end)

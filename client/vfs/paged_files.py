@@ -517,7 +517,8 @@ class PagedRanges:
 
     @cached_property
     def _holes(self) -> holes.Holes:
-        return holes.Holes(self._backend, self._writer, self._leases.acquire_write_lease)
+        acquire = self._leases.acquire_write_lease
+        return holes.Holes(self._backend, self._writer, acquire, trusts_size=self._mode.cache_data)
 
     @cached_property
     def _cloner(self) -> clone.Cloner:

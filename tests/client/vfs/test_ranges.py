@@ -138,6 +138,20 @@ async def test_a_later_remote_write_does_not_expose_punched_data(autojump_clock,
         assert cluster.content(inode) == b"x" * 1000 + bytes(MIB - 1005) + b"other"
 
 
+@pytest.mark.parametrize("mode", ["uncached", "strict"])
+async def test_a_hole_does_not_extend_a_file_that_another_client_has_cut(
+    autojump_clock, cluster, on, mode
+):
+    async with on(mode, "uncached") as (mount, other):
+        inode, handle = await new_file(mount, b"x" * 100_000)
+        await mount.fsync(handle, data_only=False)
+        await other.setattr(inode, NewAttributes(size=50_000), None)
+        await mount.fallocate(handle, PUNCH, 49_900, 200)
+        await mount.flush(handle)
+        await mount.fsync(handle, data_only=False)
+        assert cluster.content(inode) == b"x" * 49_900 + bytes(100)
+
+
 # --- allocate
 
 
