@@ -165,7 +165,7 @@ DEFECTS = {
     ),
     "a save on full disks leaves no file": (
         [(Dependencies, "_replacement_lacks", returns(None))],
-        case_of("fill n; mv a b; mv n a", full=FULL_CLUSTER),
+        case_of("write n; mv a b; mv n a; extend a", full=FULL_CLUSTER),
         "no file is left",
     ),
     "a change does not wait for salvage": (
