@@ -436,3 +436,12 @@ async def test_a_directory_stays_private_if_a_file_in_it_is_not_replaced(
 async def test_rare_pairs(autojump_clock, local, remote):
     histories = (tuple(filter(None, one.split("; "))) for one in (local, remote))
     await check(Case(*histories, is_stepwise=True))
+
+
+@pytest.mark.parametrize("is_stepwise", [False, True])
+@pytest.mark.parametrize(
+    "local", ["write e/s/x; mv d/c e/s/x; rm a", "rm a; chmod d 771; write d/n; mv b d/n"]
+)
+async def test_a_link_that_is_replaced_later_is_no_conflict(autojump_clock, local, is_stepwise):
+    links = "mkdir e/s 727", "ln a d/n", "ln a e/s/x"
+    await check(Case(tuple(local.split("; ")), (), is_stepwise=is_stepwise, base=links))

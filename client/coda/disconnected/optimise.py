@@ -61,7 +61,7 @@ _CONTENT_CHANGES = (Publish, SetAttributes, SetXattr, RemoveXattr)
 class Trail:
     """The logged changes of one inode, by their numbers; 0: there is none."""
 
-    __slots__ = ("attributes", "count", "entries", "last", "own", "stores")
+    __slots__ = ("attributes", "count", "entries", "last", "own", "replaced", "stores")
 
     def __init__(self) -> None:
         self.count = 0
@@ -72,6 +72,8 @@ class Trail:
         """The changes of the inode itself, excluding those of its directory entries."""
         self.entries: dict[int, None] = {}
         """The changes that remove, replace or move one of its entries."""
+        self.replaced: dict[int, EntryKey] = {}
+        """The renames that give one of its names to another inode, each with that name."""
         self.stores: list[int] = []
         """The changes of its data."""
         self.attributes = 0
@@ -120,6 +122,8 @@ class Trails:
         trail.own.append(number)
         if _swaps(change, request):
             self._of[change.displaced].own.append(number)
+        elif change.displaced:
+            self._of[change.displaced].replaced[number] = entries_of(request)[-1]
         if isinstance(request, Publish):
             trail.stores.append(number)
         elif isinstance(request, SetAttributes):
@@ -144,6 +148,7 @@ class Trails:
         inodes = inodes_of(change, request)
         for inode in inodes:
             self._of[inode].entries.pop(number, None)
+            self._of[inode].replaced.pop(number, None)
             self._of[inode].count -= 1
             if not self._of[inode].count:
                 del self._of[inode]

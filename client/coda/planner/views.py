@@ -89,8 +89,7 @@ class _Present(NamedTuple):
         return base if now is None or draft.permissions(now) == base else UNKNOWN
 
     def directories(self, inode: int) -> list[int] | None:
-        ours = self.draft.ours
-        return _cached(self.draft, ours.entries(inode) or [ours.entry(inode)])
+        return _cached(self.draft, _names(self.draft, inode) or [self.draft.ours.entry(inode)])
 
 
 class _Servers(NamedTuple):
@@ -131,7 +130,7 @@ class _Servers(NamedTuple):
         return [self._key(number) for number in found]
 
     def shared(self, inode: int) -> list[EntryKey]:
-        return [entry for entry in self.draft.ours.entries(inode) if self.draft.is_at(inode, entry)]
+        return [entry for entry in _names(self.draft, inode) if self.draft.is_at(inode, entry)]
 
     def _key(self, number: int) -> int:
         draft = self.draft
@@ -153,7 +152,9 @@ class _Expected(NamedTuple):
     def directories(self, inode: int) -> list[int] | None:
         draft = self.draft
         theirs = _Servers(self.draft).directories(inode)
-        if inode < 0 or theirs is None or not draft.ours.pending(inode):
+        if inode < 0 or theirs is None:
+            return theirs
+        if not (draft.ours.pending(inode) or _replaced_names(draft, inode)):
             return theirs
         last = _Last(draft).directories(inode) or []
         if draft.remote(inode) is None:
@@ -166,6 +167,17 @@ class _Expected(NamedTuple):
             return theirs  # the servers lack the names that are to stay, and so retain another
         left = {entry[0] for entry in shared}
         return [*last, *(directory for directory in theirs if directory not in left)]
+
+
+def _names(draft: WorkingCopy, inode: int) -> list[EntryKey]:
+    """The local names of an inode before the remaining changes."""
+    return [*dict.fromkeys((*draft.ours.entries(inode), *_replaced_names(draft, inode)))]
+
+
+def _replaced_names(draft: WorkingCopy, inode: int) -> list[EntryKey]:
+    """Those that a remaining rename gives to another inode."""
+    replaced = draft.log.trail(inode).replaced.values()
+    return [entry for entry in replaced if draft.ours.occupant(entry) == inode]
 
 
 def _cached(draft: WorkingCopy, entries: Sequence[EntryKey | None]) -> list[int]:
