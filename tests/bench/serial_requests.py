@@ -18,6 +18,7 @@ class Recording:
         for module in pkgutil.iter_modules(messages.__path__):  # the tap omits unknown requests
             import_module(f"{messages.__name__}.{module.name}")
         self.path = path
+        path.touch()
         self._read_bytes = 0
         self._wiretap = Wiretap()
 
