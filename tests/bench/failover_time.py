@@ -19,6 +19,7 @@ import time
 from pathlib import Path
 
 from tidefs.tests.live_cluster import LiveCluster, kill_and_wait, temporary_cluster
+from tidefs.tests.waiting import wait_until
 
 SETTLE_S = 1.5
 
@@ -51,6 +52,13 @@ def rest(seconds: float) -> None:
     threading.Event().wait(seconds)
 
 
+def wait_for_replay(cluster: LiveCluster) -> None:
+    """Wait until the restarted member has replayed its log. If it were elected earlier, the
+    outage would include the rest of its restart."""
+    end = max(member["applied"] for member in cluster.members())
+    wait_until(lambda: all(member["applied"] >= end for member in cluster.members()))
+
+
 def measure(cluster: LiveCluster, kills: int, *, is_silent: bool) -> list[float]:
     """The gaps, in seconds."""
     point = cluster.mount()
@@ -73,6 +81,7 @@ def measure(cluster: LiveCluster, kills: int, *, is_silent: bool) -> list[float]
             gaps.append(gap)
             sys.stderr.write(f"kill {number}: {gap * 1000:.0f} ms\n")
             cluster.up()
+            wait_for_replay(cluster)
     finally:
         prober.stop()
     return gaps
