@@ -7,9 +7,9 @@ call fails.
 
 The call waits where that of a connected mount does (`client/cache/claim_rule.py`), except in the
 phase DISCONNECTED. If the change is blocked, the call waits for the upload or the move. It fails if
-space is lacking, because only a user can end that wait. A change that the sender does not reach in
-time remains an ordinary one. So does a rename that another, full volume holds back, as it does all
-removals: mv(1) uses RENAME_NOREPLACE, and would fail in every volume.
+its volume lacks space, because only a user can end that wait. A change that the sender does not
+reach in time remains an ordinary one. So does one that only another, full volume holds back. It
+follows a removal, as a rule of the same name, which then still excludes the other machines.
 
 While the changes of a repository are compared as a whole (`reintegration/repositories.py`), no call
 hastens them. A conflict would exchange the control directory in the middle of a command.
@@ -27,7 +27,7 @@ from msgspec.structs import asdict, replace
 from ....fs.attributes import Attributes, Kind
 from ....fs.errors import Code, TideError
 from ....fs.messages.base import Message, Request
-from ....fs.messages.meta import Change, EntryReply, Link, Open, Rename
+from ....fs.messages.meta import Change, EntryReply, Link, Open
 from ...cache.claim_rule import excludes_in
 from ...servers.session import opens
 from ..tree.records import EntryKey, entries_of
@@ -179,8 +179,7 @@ class ExclusiveCreations:
             if self._connection.is_blocked(number) and (
                 error := self._mount().lack_of_space(number)
             ):
-                is_rename = isinstance(self.awaited[number].request, Rename)
-                if is_rename and not self._mount().is_in_paused_volume(number):
+                if not self._mount().is_in_paused_volume(number):
                     return
                 detail = "the name cannot reach the servers while changes wait for space"
                 self.withdraw(number, TideError(error.code, detail))

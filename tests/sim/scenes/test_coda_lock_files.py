@@ -240,12 +240,16 @@ def test_a_lock_in_a_full_volume_is_refused(way):
     play(scene)
 
 
-def test_a_lock_behind_a_removal_that_waits_for_another_volume_is_refused():
+def test_a_creation_does_not_fail_for_the_quota_of_another_volume():
     async def scene(site):
         await site.laptop.unlink(THEIRS)
-        with pytest.raises(TideError) as caught:
-            await site.laptop.mkdir(THEIRS, 0o755)
-        assert caught.value.code is Code.OVER_QUOTA
+        await site.laptop.mkdir(THEIRS, 0o755)
+        with pytest.raises(TideError) as caught:  # the blocked removal keeps the name taken
+            await site.office.mkdir(THEIRS, 0o755)
+        assert caught.value.code is Code.EXISTS
+        await site.connect()
+        await site.office.rmdir(THEIRS)
+        assert await names(site.office) == {b"ours"}
 
     run(ConnectionPhase.BACKGROUND, scene)
 
