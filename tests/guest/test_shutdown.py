@@ -15,6 +15,8 @@ pytestmark = pytest.mark.timeout(1_200)
 MANUAL = (TREE / "docs/recipes/mount-at-boot.md").read_text()
 REMOTE_FSTAB, LOCAL_FSTAB = re.findall(r"```text\n(.*?)```", MANUAL, re.DOTALL)
 SERVICE, LOCAL_ORDER = re.findall(r"```ini\n(.*?)```", MANUAL, re.DOTALL)
+SUBTREES = {"/home/ann/f": "/projects/web"}
+"""The entries of the manual that have the option `path`."""
 SLOW_UPLINK = "tc qdisc add dev eth0 root tbf rate 1500kbit burst 32k latency 100ms"
 
 
@@ -50,8 +52,9 @@ def directory(point, name):
 def check_on_host(servers, points, name):
     with tidefs.connect(servers.directory) as fs:
         for point in points:
-            assert fs.read_bytes(f"{directory(point, name)}/small") == b"small\n"
-            assert fs.read_bytes(f"{directory(point, name)}/large") == DATA, point
+            path = f"{SUBTREES.get(point, '')}/{directory(point, name)}"
+            assert fs.read_bytes(f"{path}/small") == b"small\n"
+            assert fs.read_bytes(f"{path}/large") == DATA, point
 
 
 def all_mounted(points):
@@ -70,6 +73,10 @@ def test_remote_servers(guest, servers):
         guest.root("systemctl start srv-files.mount srv-auto.automount shared")
         guest.ann(f"mount /home/ann/f; tidefs mount {SOURCE} hand; {all_mounted(points)}")
 
+    with tidefs.connect(servers.directory) as fs:
+        for path in SUBTREES.values():
+            fs.makedirs(path)
+            fs.chmod(path, 0o777)
     set_up(guest, REMOTE_FSTAB, SERVICE)
     mount()
     guest.root(copies(points, "closed", "conv=fsync,swab"))
