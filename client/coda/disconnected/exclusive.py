@@ -7,9 +7,8 @@ call fails.
 
 The call waits where that of a connected mount does (`client/cache/claim_rule.py`), except in the
 phase DISCONNECTED. If the change is blocked, the call waits for the upload or the move. It fails if
-its volume lacks space, because only a user can end that wait. A change that the sender does not
-reach in time remains an ordinary one. So does one that only another, full volume holds back. It
-follows a removal, as a rule of the same name, which then still excludes the other machines.
+space is lacking, because only a user can end that wait (but see ``_may_stay_blocked``). A change
+that the sender does not reach in time remains an ordinary one.
 
 While the changes of a repository are compared as a whole (`reintegration/repositories.py`), no call
 hastens them. A conflict would exchange the control directory in the middle of a command.
@@ -27,7 +26,7 @@ from msgspec.structs import asdict, replace
 from ....fs.attributes import Attributes, Kind
 from ....fs.errors import Code, TideError
 from ....fs.messages.base import Message, Request
-from ....fs.messages.meta import Change, EntryReply, Link, Open
+from ....fs.messages.meta import Change, EntryReply, Link, Open, Rename
 from ...cache.claim_rule import excludes_in
 from ...servers.session import opens
 from ..tree.records import EntryKey, entries_of
@@ -179,12 +178,22 @@ class ExclusiveCreations:
             if self._connection.is_blocked(number) and (
                 error := self._mount().lack_of_space(number)
             ):
-                if not self._mount().is_in_paused_volume(number):
+                if self._may_stay_blocked(number):
                     return
                 detail = "the name cannot reach the servers while changes wait for space"
                 self.withdraw(number, TideError(error.code, detail))
             else:
                 await self._connection.wait_for_decision()
+
+    def _may_stay_blocked(self, number: int) -> bool:
+        """Whether a call succeeds although another, full volume holds its change back, as it does
+        all removals. An unsent removal of the same name still excludes the other machines. mv(1)
+        uses RENAME_NOREPLACE, and would fail in every volume."""
+        if self._mount().is_in_paused_volume(number):
+            return False
+        request = self.awaited[number].request
+        follows_removal = self._log.changes_at(entries_of(request)[-1])[0] < number
+        return follows_removal or isinstance(request, Rename)
 
     async def _updated(self, request: Request[Any], reply: Message) -> Message:
         """The reply after a transaction, which has replaced the local versions of its inodes."""

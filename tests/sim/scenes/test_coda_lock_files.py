@@ -254,6 +254,17 @@ def test_a_creation_does_not_fail_for_the_quota_of_another_volume():
     run(ConnectionPhase.BACKGROUND, scene)
 
 
+def test_a_free_name_that_another_volume_holds_back_is_refused():
+    async def scene(site):
+        await site.laptop.unlink(THEIRS)
+        await site.laptop.link(OURS, THEIRS)
+        with pytest.raises(TideError) as caught:
+            await site.laptop.link(THEIRS, LOCK)
+        assert caught.value.code is Code.OVER_QUOTA
+
+    run(ConnectionPhase.BACKGROUND, scene)
+
+
 def test_a_rename_does_not_fail_for_the_quota_of_another_volume():
     async def scene(site):
         await site.laptop.unlink(THEIRS)
