@@ -4,6 +4,7 @@ It evaluates the access check of acl(5) for sample users, and shares no comparis
 All inodes have one owner, who is none of these users.
 """
 
+from functools import cache
 from typing import NamedTuple
 
 from tidefs.fs import acl
@@ -38,6 +39,7 @@ class Access(NamedTuple):
     group_entry: int | None = None
 
     @classmethod
+    @cache
     def of(cls, mode, gid, encoded_acl):
         entries = {one.tag: one.permissions for one in acl.decode(encoded_acl or acl.encode(()))}
         return cls(mode, gid, entries.get(acl.Tag.GROUP_OBJ))

@@ -5,6 +5,7 @@ inode of the initial tree is identified by its path, and a new one by its call. 
 is a sequence of *tokens*, each of which one call has written.
 """
 
+from functools import lru_cache
 from stat import S_ISGID
 from typing import NamedTuple
 
@@ -203,7 +204,13 @@ def holders(tree):
 
 def readers(tree):
     """Each token, with each user who can read it under some path."""
-    return {(token, reader) for reader in READERS for token in _readable_tokens(tree, reader)}
+    return _readers_of(frozenset(tree.items()))
+
+
+@lru_cache(1_024)  # neighbouring cases pass through the same trees
+def _readers_of(items):
+    tree = dict(items)
+    return frozenset((token, one) for one in READERS for token in _readable_tokens(tree, one))
 
 
 def _readable_tokens(tree, reader):
