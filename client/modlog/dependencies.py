@@ -29,6 +29,8 @@ class Dependencies:
         self.void_links: dict[int, set[EntryKey]] = {}
         """By file, the names of its links that are lost for another cause than a conflict. A
         conflict copy must not take one, or the link of a crashed process would take effect."""
+        self.void_renames: dict[int, set[EntryKey]] = {}
+        """The same for renames. A copy takes such a name only if its file has no other."""
         self._uncreated: set[int] = set()
         self._unlinked: dict[int, TideError] = {}
         """The files that lack a name: a link is lost, or a conflict copy has only one of them."""
@@ -89,6 +91,8 @@ class Dependencies:
             self._unlinked[inode] = error
             if record.loss is not None and record.target is not None:
                 self.void_links.setdefault(inode, set()).add(record.target)
+        elif isinstance(record.request, Rename) and record.loss is not None and record.target:
+            self.void_renames.setdefault(inode, set()).add(record.target)
         if record.changes_contents:
             is_damaged = error.code is not Code.STALE_VERSION or not self._outlook.only_empties(
                 record

@@ -57,6 +57,8 @@ class DisputedEntries:
         before = record.subjects[0]
         void = self._dependencies.void_links.get(before.inode, ())
         entry = self._outlook.entry_of(record, facts.places, void)
+        if entry in (renamed := self._dependencies.void_renames.get(before.inode, ())):
+            entry = self._outlook.entry_of(record, facts.places, {*void, *renamed}) or entry
         if entry is None:
             return None
         entry = self.directory(entry[0]), entry[1]

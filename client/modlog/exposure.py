@@ -1,7 +1,7 @@
 """Passes each decision of the replay rule through the privacy gate (`merge/gate.py`), and restricts
 or refuses what the gate objects to. Does no I/O."""
 
-from collections.abc import Iterable, Mapping
+from collections.abc import Collection, Iterable, Mapping
 from contextlib import suppress
 from typing import Any
 
@@ -26,6 +26,8 @@ class Exposure:
         """A change that had left the log when ``seen`` was built has no view."""
         self._differs: set[int] = set()
         """The inodes whose permissions or names the replay has not made as the log predicts."""
+        self._only_names: set[int] = set()
+        """Those of them whose permissions are as predicted."""
         self._retains: set[int] = set()
         """The inodes with contents or entries that the log has replaced or removed."""
         self._versions = versions
@@ -39,8 +41,18 @@ class Exposure:
 
     def diverged(self, differs: Iterable[int], retains: Iterable[int]) -> None:
         """Record the effect of a change that was lost, or has got a conflict name."""
-        self._differs.update(differs)
+        self._note_permissions(*differs)
         self._retains.update(retains)
+
+    def misplaced(self, inodes: Collection[int], directories: Iterable[int]) -> None:
+        """Record the effect of a lost change of the entries of directories."""
+        self._only_names.update(inode for inode in inodes if inode not in self._differs)
+        self._differs.update(inodes)
+        self._retains.update(directories)
+
+    def _note_permissions(self, *inodes: int) -> None:
+        self._differs.update(inodes)
+        self._only_names.difference_update(inodes)
 
     def _servers(self, record: Record, facts: DecisionFacts) -> Servers:
         return Servers(self.seen(record), self._versions, self._differs, facts)
@@ -51,9 +63,12 @@ class Exposure:
 
     def _unseen(self, record: Record, inode: int) -> str:
         versions = self._versions
-        below = {versions.copies.get(inode, inode), *(one.inode for one in record.opened)}
+        opened = {one.inode for one in record.opened}
+        below = {versions.copies.get(inode, inode), *opened}
         revised = below - {inode} if record.target else below  # the gate compares a moved inode
-        is_same = revised.isdisjoint(versions.revised) and revised.isdisjoint(self._differs)
+        # A lost change of a name in the subtree shows in its directory. One elsewhere is harmless.
+        differing = (revised & self._differs) - (opened & self._only_names)
+        is_same = revised.isdisjoint(versions.revised) and not differing
         is_same = is_same and below.isdisjoint(versions.rewritten)
         return "" if is_same and below.isdisjoint(self._retains) else CHANGED
 
@@ -113,13 +128,13 @@ class Exposure:
                 mode = request.mode if own.unread_acl else own.mode
                 own = servers.inherited(record.result, mode, target)
             if own != protection_of(record.result):
-                self._differs.add(send.inode)
+                self._note_permissions(send.inode)
             if gate.data(inode, own=own, directory=target) is None:
                 return send
             requests = (replace(request, mode=request.mode & ~OTHERS),)
         else:
             return send
-        self._differs.add(send.inode)
+        self._note_permissions(send.inode)
         cause = "another client has given its directory more readers, so only its owner has access"
         told = notice(send.inode, Outcome.RESTRICTED, cause, (target, send.name))
         return send._replace(requests=requests, notices=(*send.notices, told))
@@ -152,6 +167,6 @@ class Exposure:
         return self._restricted(record, private, f"{cause} owner has access")
 
     def _restricted(self, record: Record, request: SetAttributes, cause: str) -> Send:
-        self._differs.add(request.inode)
+        self._note_permissions(request.inode)
         told = notice(request.inode, Outcome.RESTRICTED, cause, None)
         return Send((request,), notices=(told._replace(arguments=record.arguments),))

@@ -368,7 +368,10 @@ class Rule:
             return []
         subjects = list(map(self._versions.number, record.subjects))
         directories = [directory.inode for directory in record.directories]
-        self._exposure.diverged(subjects, subjects if record.changes_contents else directories)
+        if directories:
+            self._exposure.misplaced(subjects, directories)
+        else:
+            self._exposure.diverged(subjects, subjects if record.changes_contents else ())
         self._dependencies.lost(record, error)
         return self._entries.lost(record)
 
