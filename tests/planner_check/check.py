@@ -31,7 +31,7 @@ from tidefs.tests.planner_check.histories import (
     random_history,
     short_histories,
 )
-from tidefs.tests.planner_check.world import Cache, Servers, hoarded, walk
+from tidefs.tests.planner_check.world import Cache, Servers, hoarded, refresh, walk
 from tidefs.tests.readers import READ, READERS, SEARCH, STRANGER
 
 
@@ -43,7 +43,8 @@ class Case(NamedTuple):
     - ``late local``, ``late remote``: the last ``late_calls`` of that side are made after the plan
       ``at``, before that plan is sent.
 
-    ``base``: calls that extend the common tree.
+    ``base``: calls that extend the common tree. ``is_refreshed``: the cache learns the remote calls
+    before its log is sent, as on a weak connection.
     """
 
     local: tuple
@@ -53,6 +54,7 @@ class Case(NamedTuple):
     is_stepwise: bool = False
     late_calls: int = 1
     base: tuple = ()
+    is_refreshed: bool = False
 
 
 class Seen(NamedTuple):
@@ -183,6 +185,9 @@ async def run(case):
     servers = Servers(pairs, session)
     laptop = Cache(servers, journal)
     local, remote = Side("local", laptop, case), Side("remote", servers, case)
+    if case.is_refreshed:
+        refresh(laptop.local.parts, servers)
+        laptop.restart()
     servers.kill_at = case.fault.startswith("killed") and (case.at, case.fault.endswith("after"))
     race = Race(case, laptop, local, remote)
     laptop.before_send = race.before_send

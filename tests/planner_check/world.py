@@ -153,6 +153,10 @@ class Cache:
         )
         self.do = self._emulator.answer
 
+    def restart(self):
+        """Retain only the journal and the containers."""
+        self._open(dict(self.local.journal.scan(b"")))
+
     def read(self, inode):
         return self.copies[inode].content if inode in self.copies else b""
 
@@ -240,10 +244,15 @@ def walk(tables, path="", chain=None):
 def hoarded(servers):
     """The journal of a cache that has the whole tree."""
     journal = Journal()
-    replies = TreeUpdater(LocalParts(journal))
+    refresh(LocalParts(journal), servers)
+    return dict(journal.scan(b""))
+
+
+def refresh(parts, servers):
+    """Let a cache learn the listings of all directories."""
+    replies = TreeUpdater(parts)
     for inode in (
         ROOT,
         *(one.number for _, (*_, one) in walk(servers.tables) if one.kind is Kind.DIRECTORY),
     ):
         replies.learn(meta.ReadDirectory(inode, 0, 100), servers.state.listing(inode, 0, 100))
-    return dict(journal.scan(b""))
