@@ -58,6 +58,20 @@ async def test_random_pairs(autojump_clock, part):
         await check(*case)
 
 
+@pytest.mark.parametrize("part", seeds(40, quick=1))
+async def test_pairs_whose_remote_calls_the_cache_has_learned(autojump_clock, part):
+    for case, _ in (*random_private_cases(40 * part, 40), *random_cases(20 * part, 20)):
+        await run(case._replace(is_refreshed=True))
+
+
+@pytest.mark.parametrize(
+    ("local", "remote"),
+    [("write d/c", "chmod d 755"), ("chmod d 755", "write d/c"), ("rm b", "ln b d/n")],
+)
+async def test_a_learned_call_outlasts_a_restart(autojump_clock, local, remote):
+    await run(Case((local,), (remote,), is_refreshed=True))
+
+
 @pytest.mark.parametrize("seed", seeds(30, quick=4))
 async def test_long_histories_of_one_side(autojump_clock, seed):
     await run(Case(random_history(Random(seed), PATHS, 15), (), is_stepwise=bool(seed % 2)))
@@ -158,6 +172,11 @@ async def test_a_rule_that_forgets_the_gate_is_refused(autojump_clock, monkeypat
 )
 async def test_the_authors_view_outlasts_a_transaction(autojump_clock, local, remote):
     await run(private_case(local, remote, is_stepwise=True))
+
+
+async def test_a_chmod_right_after_a_plan_does_not_enter_the_authors_view(autojump_clock):
+    local, remote = "mv d/h p/n; acl p/q", "rm d/h; chmod p 755"
+    await run(private_case(local, remote, fault="late remote", at=1, is_stepwise=True))
 
 
 async def test_a_group_that_is_set_and_reset_is_no_conflict(autojump_clock):

@@ -381,6 +381,7 @@ class OfflineLog:
         """Append a change without optimising it."""
         if not self._count:
             self._forget_renamed()
+            self.tree.late.forget_all()
         number = self._settings.value.next_change
         self._settings.update(next_change=number + 1)
         self._write(number, change)
@@ -442,6 +443,8 @@ class OfflineLog:
             if inode not in self._trails:
                 settled[inode] = self._bases.of(inode)
                 self._bases.drop(inode)
+        if not self._count:
+            self.tree.late.forget_all()
         return settled
 
     # --- remote names of local entries

@@ -57,7 +57,8 @@ class _Remembered(NamedTuple):
         if (question, inode) in answers:
             return answers[question, inode]
         answer = question(inode)
-        if inode > 0 and self.draft.local.is_kind(inode, Kind.DIRECTORY):
+        is_constant = inode > 0 and inode not in self.draft.tree.late  # for all changes
+        if is_constant and self.draft.local.is_kind(inode, Kind.DIRECTORY):
             answers[question, inode] = answer
         return answer
 
@@ -68,11 +69,11 @@ class _Last(NamedTuple):
     draft: WorkingCopy
 
     def permissions(self, inode: int) -> Permissions:
-        return self.draft.last_permissions(inode)
+        return _before_updates(self.draft, inode) or self.draft.last_permissions(inode)
 
     def directories(self, inode: int) -> list[int] | None:
         tree = self.draft.tree
-        return _cached(self.draft, tree.names_of(inode) or [tree.entry(inode)])
+        return _directories(self.draft, inode, tree.names_of(inode), tree.entry)
 
 
 class _Present(NamedTuple):
@@ -82,6 +83,8 @@ class _Present(NamedTuple):
 
     def permissions(self, inode: int) -> Permissions:
         draft = self.draft
+        if before := _before_updates(draft, inode):
+            return before
         # The log omits the changes of the permissions of an inode that it removes.
         if draft.local.is_linked(inode) and not draft.ours.will_set_permissions(inode):
             return draft.last_permissions(inode)
@@ -89,7 +92,7 @@ class _Present(NamedTuple):
         return base if now is None or draft.permissions(now) == base else UNKNOWN
 
     def directories(self, inode: int) -> list[int] | None:
-        return _cached(self.draft, _names(self.draft, inode) or [self.draft.ours.entry(inode)])
+        return _directories(self.draft, inode, _names(self.draft, inode), self.draft.ours.entry)
 
 
 class _Servers(NamedTuple):
@@ -180,8 +183,19 @@ def _replaced_names(draft: WorkingCopy, inode: int) -> list[EntryKey]:
     return [entry for entry in replaced if draft.ours.occupant(entry) == inode]
 
 
-def _cached(draft: WorkingCopy, entries: Sequence[EntryKey | None]) -> list[int]:
-    return [entry[0] for entry in entries if entry and draft.tree.inode(entry[0])]
+def _before_updates(draft: WorkingCopy, inode: int) -> Permissions | None:
+    """The permissions that the author saw, if the tree has learned others since."""
+    return draft.tree.late.permissions_at(inode, draft.change)
+
+
+def _directories(
+    draft: WorkingCopy, inode: int, names: list[EntryKey], former: Callable[[int], EntryKey | None]
+) -> list[int] | None:
+    """The cached directories in which the author saw an inode. None: they have been evicted."""
+    seen = list(draft.tree.late.names_at(inode, draft.change, names))
+    entries: Sequence[EntryKey | None] = [*(seen or names)] or [former(inode)]
+    cached = [entry[0] for entry in entries if entry and draft.tree.inode(entry[0])]
+    return cached if cached or seen == names else None
 
 
 def _has_conflict(draft: WorkingCopy, inode: int) -> bool:
@@ -202,6 +216,7 @@ def _prepare(draft: WorkingCopy, conceal: Conceal, top: int) -> str:
     author = _Present(draft)
     if _has_conflict(draft, top) or any(
         draft.is_changed(inode)
+        or draft.tree.late.has_other_contents(inode, draft.change)
         or (inode != top and draft.permissions(now).exceeds(author.permissions(inode)))
         for inode, now in remote.items()
     ):

@@ -112,9 +112,9 @@ class Ledger:
         settled: dict[int, Base | None] = {}
         for inode, (base, is_same) in bases.items():
             now = found.get(remote[inode])
-            is_exact = (
-                is_same and now is not None and changes.get(now.inode, now.change) == now.change
-            )
+            # ``now`` is read after the transaction, so it can have a change that no plan has seen.
+            planned = changes.get(remote[inode], base.attributes.change)
+            is_exact = is_same and now is not None and now.change == planned
             settled |= self._rebase(
                 replace(base, attributes=_as_based(base.attributes, now, is_exact=is_exact)), now
             )
@@ -167,6 +167,9 @@ class Ledger:
         former = [numbers.to_remote(inode) for inode in new if not numbers.is_local_only(inode)]
         for inode, remote in sorted(new.items(), key=lambda pair: pair[1]):
             numbers.add(inode, remote or self._log.next_inode())  # a number that no server has
+        for inode in filter(self._tree.late.__contains__, new):
+            for directory, _ in self._tree.names_of(inode):  # a learned name is of the former one
+                self._entries.mark_incomplete(directory)
         for remote in former:
             if numbers.to_remote(numbers.to_local(remote)) != remote:
                 numbers.add(self._log.next_inode(), remote)  # two files need two local numbers

@@ -7,6 +7,7 @@ from ....metaserver.state import keys
 from ....metaserver.state.tables.dentries import Dentry
 from . import records
 from .entry_versions import EntryVersions
+from .records import EntryKey
 from .refreshes import PendingRefreshes
 from .tree import NO_VERSION, Tree
 
@@ -113,6 +114,18 @@ class EntryEditor:
         self._undo.entry_changes((directory, name), 0, dentry.inode)
         self.put_entry(directory, name, dentry)
 
+    def entered_elsewhere(self, directory: int, name: bytes, dentry: Dentry) -> None:
+        """Add an entry that the servers have reported."""
+        if dentry.inode in self._tree.late or any(self._tree.recorded_entries(dentry.inode)):
+            self._note_late(dentry.inode, (directory, name), was_there=False)
+        self.enter(directory, name, dentry)
+
+    def _note_late(self, inode: int, entry: EntryKey, *, was_there: bool) -> None:
+        """Only these names can be on the path of a logged change."""
+        known = self._tree.inode(inode) if self._tree.has_any_changes() else None
+        if known and (known.kind is Kind.DIRECTORY or self._tree.has_local_changes(inode)):
+            self._tree.late.name_changes(inode, entry, was_there=was_there)
+
     def put_entry(self, directory: int, name: bytes, dentry: Dentry) -> None:
         """Write an entry without an undo record, as for a new position in the listing."""
         self._kv.put(keys.named(keys.DENTRY, directory, name), pack(dentry))
@@ -141,6 +154,7 @@ class EntryEditor:
 
     def removed_elsewhere(self, directory: int, name: bytes, inode: int) -> None:
         """Remove an entry that the servers no longer have."""
+        self._note_late(inode, (directory, name), was_there=True)
         self._retain_path(directory, name, inode)
         self._leave(directory, name, inode)
         known = self._tree.inode(inode)
@@ -155,6 +169,7 @@ class EntryEditor:
         """Remove an entry that was deleted or replaced at an unknown version of its directory."""
         if self._names.resolve(directory, name) == inode:
             self.mark_unknown(directory, name)
+            self._note_late(inode, (directory, name), was_there=True)
         self._retain_path(directory, name, inode)
         self._leave(directory, name, inode)
         if self._tree.is_complete(directory):

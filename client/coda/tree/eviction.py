@@ -74,4 +74,5 @@ class TreeEviction:
             self._kv.delete(keys.numbered(prefix, number))
         for prefix in (records.FORMER_ENTRY, records.HOARDED_COPY):
             self._kv.delete(keys.numbered(prefix, number))
+        self._tree.late.forget(number)
         self._merger.forget(number)

@@ -12,7 +12,7 @@ from typing import NamedTuple
 
 from msgspec.structs import replace
 
-from ....fs.attributes import Attributes, Kind, referral_epoch
+from ....fs.attributes import Attributes, Kind, referral_epoch, was_only_invalidated
 from ....fs.codec import pack, unpack
 from ....fs.ids import ROOT
 from ....fs.snapshot_inodes import is_in_snapshot
@@ -20,6 +20,7 @@ from ....metaserver.state import keys
 from ....metaserver.state.tables.dentries import FIRST_COOKIE, Dentry
 from ....metaserver.state.tables.inode import UNCOUNTED, Inode
 from ...cache_format import LOCAL_VERSIONS
+from ...merge.permissions import Permissions
 from . import records
 from .entries import EntryEditor
 from .entry_versions import EntryVersions
@@ -66,9 +67,12 @@ class TreeMerger:
 
     # --- inodes
 
-    def update_inode(self, attributes: Attributes, *, only_known: bool = False) -> bool:
+    def update_inode(
+        self, attributes: Attributes, *, only_known: bool = False, is_adopted: bool = False
+    ) -> bool:
         """Cache attributes from a reply, which may be out of order. Return whether the inode is
-        new; the caller must then give it a name or call ``check_name``."""
+        new; the caller must then give it a name or call ``check_name``. ``is_adopted``: they
+        result from the log."""
         number = attributes.inode
         if attributes.change <= self._seen.get(number, 0) or self._tree.has_local_changes(number):
             return False
@@ -84,7 +88,7 @@ class TreeMerger:
         elif known.data_version != attributes.data_version and known.kind is Kind.FILE:
             self._replaced[number] = bool(attributes.content_version)
         if known is not None:
-            self._undo.inode_changes(known, attributes.data_version, attributes.links)
+            self._note_update(known, attributes, is_adopted=is_adopted)
         inode = _inode(attributes, known)
         if number == self._tree.mounted:
             inode.parent = inode.parent or ROOT  # see ``Tree.mount``
@@ -100,6 +104,19 @@ class TreeMerger:
         if inode.kind is Kind.DIRECTORY and not referral_epoch(attributes):
             self._directory_changed(inode, attributes)
         return known is None
+
+    def _note_update(self, known: Inode, now: Attributes, *, is_adopted: bool) -> None:
+        """Record what the hoard and the logged changes need of the state that ends."""
+        self._undo.inode_changes(known, now.data_version, now.links)
+        if is_adopted or not self._tree.has_any_changes():
+            return
+        before = known.attributes()
+        if before.data_version != now.data_version and not was_only_invalidated(before, now):
+            self._tree.late.contents_change(known.number)
+        is_revised = before.change - before.data_version != now.change - now.data_version
+        may_have_new_acl = is_revised and (before.has_xattrs or now.has_xattrs)
+        if may_have_new_acl or Permissions.of(before, {}) != Permissions.of(now, {}):
+            self._tree.late.permissions_change(known.number, self._tree.permissions(known))
 
     def _directory_changed(self, inode: Inode, attributes: Attributes) -> None:
         if not inode.size:
@@ -185,7 +202,7 @@ class TreeMerger:
             if known.kind is Kind.DIRECTORY:
                 self._adopt_directory(known, attributes)
                 return
-        self.update_inode(attributes)
+        self.update_inode(attributes, is_adopted=True)
 
     def _adopt_directory(self, known: Inode, attributes: Attributes) -> None:
         """Adopt a directory, but retain its local entries until the next reply. The attributes may
@@ -193,7 +210,7 @@ class TreeMerger:
         number = known.number
         was_complete = self._tree.is_complete(known.number)
         self._tree.guess(number)
-        self.update_inode(replace(attributes, size=known.size or attributes.size))
+        self.update_inode(replace(attributes, size=known.size or attributes.size), is_adopted=True)
         if was_complete:
             self._entries.mark_complete(number)
             self._refreshes.want(number, names=True)
@@ -230,7 +247,8 @@ class TreeMerger:
                         if before is None
                         else before.cookie
                     )
-                    self._entries.enter(directory.inode, name, Dentry(now.inode, now.kind, cookie))
+                    dentry = Dentry(now.inode, now.kind, cookie)
+                    self._entries.entered_elsewhere(directory.inode, name, dentry)
             self._learned(directory, len(differences))
 
     def _differences(
@@ -301,7 +319,7 @@ class TreeMerger:
             self._entries.put_entry(number, name, names[name])
         for name, dentry in names.items():
             if self._kv.get(keys.named(keys.DENTRY, number, name)) is None:
-                self._entries.enter(number, name, dentry)
+                self._entries.entered_elsewhere(number, name, dentry)
         last = max((dentry.cookie for dentry in names.values()), default=0)
         if inode.next_cookie <= last:
             inode = self._tree.inode(number) or inode
@@ -324,7 +342,7 @@ class TreeMerger:
             inode.links += 1
         inode.data_changed(inode.mtime_ns)  # invalidates cached listings
         self._tree.put(inode)
-        self._entries.enter(
+        self._entries.entered_elsewhere(
             directory, name, Dentry(found.number, found.kind, self._entries.next_cookie(directory))
         )
 

@@ -43,6 +43,7 @@ empty in a client:
 | 0xf6 inode             | (version, size, checksum) of a copy: see `hoarded_copies.py`      |
 | 0xf7 inode             | empty: a program has opened the file with O_TRUNC, and is writing |
 | 0xf8 directory, name   | empty: the entry may have been replaced: see `tree.py`            |
+| 0xfb inode             | Updates: what the tree has learned since: see `late_updates.py`   |
 
 A later release may add fields at the end of a record, each with a default.
 """
@@ -112,6 +113,7 @@ REWRITE = b"\xf7"
 UNKNOWN_ENTRY = b"\xf8"
 SKEW = b"\xf9"
 BUFFERED = b"\xfa"
+LATE_UPDATES = b"\xfb"
 
 FIRST_LOCAL_INODE = 1 << 55
 """The first number for inodes that are created offline. The servers count from 1, and a kernel node

@@ -23,7 +23,9 @@ from ....metaserver.state.kv import KeyValue
 from ....metaserver.state.machine import State
 from ....metaserver.state.tables.inode import Inode
 from ...cache_format import LOCAL_VERSIONS
+from ...merge.permissions import Permissions
 from . import records
+from .late_updates import LateUpdates
 from .tables import LocalTables
 from .undo import Undo
 
@@ -76,6 +78,7 @@ class Tree:
         self.guessed: set[int] = set()
         """Directories whose entries were served from a cached version other than the latest."""
         self.undo = Undo(kv, self.inode, self.names_of)
+        self.late = LateUpdates(kv, changed)
         self.count = 0
         """The number of cached inodes, excluding locally created ones."""
         for key, _ in kv.scan(keys.INODE):
@@ -130,6 +133,12 @@ class Tree:
     def xattrs(self, inode: int) -> dict[bytes, bytes]:
         """The cached extended attributes of an inode."""
         return dict(self.tables.xattrs.of(inode))
+
+    def permissions(self, inode: Inode) -> Permissions:
+        """The permissions of an inode, which may have an ACL that is not cached."""
+        if self.has_xattrs(inode):
+            return Permissions.of(inode.attributes(), self.xattrs(inode.number))
+        return Permissions.of(inode.attributes(), {})._replace(unread_acl=inode.number)
 
     def has_xattrs(self, inode: Inode) -> bool:
         """Whether all extended attributes of an inode are cached, possibly at an older version."""

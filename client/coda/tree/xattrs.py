@@ -2,6 +2,7 @@
 
 from collections.abc import Mapping
 
+from ....fs import acl
 from ....fs.attributes import Attributes
 from ....fs.codec import pack
 from ....metaserver.state import keys
@@ -43,6 +44,9 @@ class XattrEditor:
         number = inode.number
         if self._tree.has_local_changes(number) or not inode.xattrs:
             return  # the cached attributes take precedence
+        before = self._tree.permissions(inode)
+        if not before.unread_acl and before.access_acl != values.get(acl.ACCESS):
+            self._tree.late.permissions_change(number, before)
         self._xattrs.drop_all(number)
         for name, value in values.items():
             self._kv.put(keys.named(keys.XATTR, number, name), value)
