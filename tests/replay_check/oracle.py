@@ -118,7 +118,7 @@ class _Facts:
         return key._replace(**{key._fields[0]: self.merged.get(key[0], key[0])})
 
     def authors(self, before, after):
-        """For each difference between two trees, the steps that can have made it."""
+        """For each difference between two trees, the steps that can have made it, in order."""
         ours = {theirs: own for own, theirs in self.merged.items()}
         for key in differences(before, after):
             if type(key) is Name:
@@ -137,7 +137,7 @@ class _Facts:
                 if not steps and key in before and key in after:
                     steps = [one for one in self.steps if key in one.changed]
             if steps:
-                yield key, steps
+                yield key, sorted(steps, key=self.steps.index)
 
 
 def _affected(before, after):
