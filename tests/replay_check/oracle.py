@@ -209,12 +209,14 @@ def _check_order(facts, before, moment):
     for key, authors in facts.authors(before, moment.tree):
         # Successive chmods of one inode are one change, with the mode of the last.
         is_mode = type(key) is Mode
-        results = (one for one in authors if is_mode and one.after.get(key) == moment.tree[key])
-        applied = next(results, authors[0])
+        results = [one for one in authors if is_mode and one.after.get(key) == moment.tree[key]]
+        applied = (results or authors)[0]
         earlier = facts.steps[: facts.steps.index(applied)]
         # The buffered writes to the chunks of one file are stored together, at the first of them.
         is_joined = applied.writes and any(one.inode == applied.inode == "g" for one in earlier)
-        is_spared = facts.case.full == FULL_SALVAGE and applied.restricts
+        # If the gate has limited such a change, its result is that of none of its calls.
+        merged = authors if is_mode and not results else [applied]
+        is_spared = facts.case.full == FULL_SALVAGE and any(one.restricts for one in merged)
         for step in () if is_joined or is_spared else earlier:
             assert durable.issuperset(step.tokens), f"{applied.call} overtakes {step.call}"
 

@@ -256,6 +256,7 @@ async def test_a_seeded_defect_is_found(autojump_clock, monkeypatch, defect):
         case_of("write d/c", "chmod d 755"),
         case_of("write d/c; chmod d 755", locked=(0,)),
         case_of("mv r/h p/n; chmod p/q 755", locked=(0,)),
+        case_of("write r/h; chmod p 2750; chgrp p 2000", locked=(0,), full=FULL_SALVAGE),
         case_of("write r/h; chmod p 2750; append p/q/h", "write r/h"),
         case_of("ln a n; mv a e/a; write n", "rm a", locked=(1,)),
         case_of("ln a n; mv a e/a; write e/a", "rm a", locked=(1,)),
