@@ -1,6 +1,7 @@
 """Kills a laptop while it saves a hoarded file, and checks it after an offline restart against
 "After a crash" in docs/spec/offline.md."""
 
+import gc
 import os
 from collections.abc import Awaitable, Callable
 from dataclasses import dataclass, field
@@ -307,4 +308,5 @@ def kill_everywhere(case: Case) -> int:
     moment = 1
     while kill_at(case, moment):
         moment += 1
+    gc.collect()  # each run leaves about 20 MB in cycles, and `tune_memory` makes collections rare
     return moment
