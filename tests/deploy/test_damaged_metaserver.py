@@ -13,6 +13,7 @@ import tidefs
 from tidefs.deploy.local_cluster.cluster import open_cluster
 from tidefs.tests.live_cluster import LiveCluster, kill_and_wait
 from tidefs.tests.metaserver.storage.damage import KINDS, damage, paths_in
+from tidefs.tests.waiting import wait_until
 
 FILES = {f"/file-{number}": b"%d" % number * 100 for number in range(30)}
 REPLACE, RESTORE = "tidefs cluster replace", "tidefs backup restore"
@@ -57,6 +58,10 @@ class Stopped:
             assert {path: fs.read_bytes(path) for path in FILES} == FILES
             fs.put("/new", b"new")
         assert len(cluster.pids("metaserver")) == self.members
+        if (path, kind) == ("data/crash", "unreadable"):  # it may be the report of a crash
+            wait_until(lambda: "a restart of the server clears" in str(cluster.status()["alerts"]))
+            cluster.down()
+            cluster.up()
         if self.members > 1:
             cluster.healthy()
             cluster.call("cluster", "status", cluster.directory, "--verify")
