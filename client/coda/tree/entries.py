@@ -116,8 +116,9 @@ class EntryEditor:
 
     def entered_elsewhere(self, directory: int, name: bytes, dentry: Dentry) -> None:
         """Add an entry that the servers have reported."""
-        if dentry.inode in self._tree.late or any(self._tree.recorded_entries(dentry.inode)):
-            self._note_late(dentry.inode, (directory, name), was_there=False)
+        tree, inode = self._tree, dentry.inode
+        if tree.has_any_changes() and (inode in tree.late or any(tree.recorded_entries(inode))):
+            self._note_late(inode, (directory, name), was_there=False)
         self.enter(directory, name, dentry)
 
     def _note_late(self, inode: int, entry: EntryKey, *, was_there: bool) -> None:
