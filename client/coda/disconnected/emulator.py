@@ -32,6 +32,7 @@ from ....fs.messages.meta import (
     GetSpace,
     GetXattr,
     Link,
+    Listing,
     ListXattrs,
     Lookup,
     MakeDirectory,
@@ -218,7 +219,16 @@ class Emulator:
             raise
         if isinstance(request, ReadLink) and not getattr(message, "target", b""):
             raise _not_cached(f"the target of {self.tree.path(inode)}")
-        return message
+        return self._with_cached_size(request, message) if isinstance(message, Listing) else message
+
+    def _with_cached_size(self, request: Any, page: Listing) -> Listing:
+        """A directory stream ends after as many entries as the size of the directory. But the tree
+        can have the size of a later version than the entries."""
+        directory = page.directory
+        if request.cookie or self.tree.was_listed(directory.inode, directory.data_version):
+            return page
+        size = len(page.entries) if page.end else self.tree.count_names(directory.inode)
+        return replace(page, directory=replace(directory, size=size))
 
     # --- changing
 

@@ -198,6 +198,10 @@ class Tree:
         """The cached names of a directory with their inodes, in listing order."""
         return [(entry.name, entry.inode) for entry in self.tables.names.listing(directory, 0)]
 
+    def count_names(self, directory: int) -> int:
+        """The number of cached names in a directory."""
+        return sum(1 for _ in self.kv.scan(keys.numbered(keys.DENTRY, directory)))
+
     def is_complete(self, directory: int) -> bool:
         """Whether all entries of a directory are cached."""
         return self.listed_at(directory) is not None
