@@ -73,6 +73,19 @@ class Permissions(NamedTuple):
         return mode & ~0o077 if self._replace(mode=mode).exceeds(other) else mode
 
 
+def may_have_other_readers(
+    before: Attributes, now: Attributes, *, compares_revisions: bool = True
+) -> bool:
+    """Whether an inode has got other permissions or another hard link, or may have another ACL.
+    ``compares_revisions``: both states are from the servers, which count each change of an ACL."""
+    is_revised = before.change - before.data_version != now.change - now.data_version
+    return (
+        Permissions.of(before, {}) != Permissions.of(now, {})
+        or (now.kind is Kind.FILE and now.links > before.links)
+        or (compares_revisions and is_revised and (before.has_xattrs or now.has_xattrs))
+    )
+
+
 def may_still_write(before: Attributes, now: Attributes) -> bool:
     """Whether the user who could write at ``before`` can still write at ``now``.
 

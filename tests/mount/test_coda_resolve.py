@@ -564,3 +564,15 @@ def test_a_merge_is_as_private_as_the_local_version(desk):
     assert "mode 600" in desk.resolve(conflict, "--with", "true")
     assert (desk.there / "f").stat().st_mode & 0o777 == 0o600
     desk.check({"f": "ours"})
+
+
+@pytest.mark.parametrize("way", [["ours"], ["--with", "true"]])
+def test_a_resolution_does_not_publish_through_a_remote_hard_link(desk, way):
+    write(desk.there, "base", "private/file")
+    (desk.there / "private").chmod(0o700)
+    desk.leave()
+    write(desk.here, "secret", "private/file")
+    os.link(desk.there / "private/file", desk.there / "link")
+    desk.resolve(desk.come_back()["private/file"], *way)
+    desk.check({"private/file": "secret", "link": "secret"})
+    assert (desk.there / "link").stat().st_mode & 0o077 == 0

@@ -244,7 +244,7 @@ def walk(tables, path="", chain=None):
 def hoarded(servers):
     """The journal of a cache that has the whole tree."""
     journal = Journal()
-    refresh(LocalParts(journal), servers)
+    refresh(LocalParts(journal, tuple), servers)
     return dict(journal.scan(b""))
 
 

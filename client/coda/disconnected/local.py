@@ -160,8 +160,9 @@ class Local(NamedTuple):
 
 def local_in(journal: Journal) -> Local:
     """The state in a loaded journal."""
-    parts = LocalParts(journal)
-    return Local(journal, parts, parts.tree, parts.log, Conflicts(journal), Connectivity(0))
+    connectivity = Connectivity(0)
+    parts = LocalParts(journal, lambda: journal.unlogged() if connectivity.emulates else ())
+    return Local(journal, parts, parts.tree, parts.log, Conflicts(journal), connectivity)
 
 
 async def load_local(

@@ -18,6 +18,7 @@ from ....metaserver.state.kv import KeyValue
 from ..tree.entries import EntryEditor
 from ..tree.entry_versions import EntryVersions
 from ..tree.eviction import TreeEviction
+from ..tree.late_updates import Unlogged
 from ..tree.merger import TreeMerger
 from ..tree.refreshes import PendingRefreshes
 from ..tree.tree import Tree
@@ -33,11 +34,11 @@ from .unread import UnreadVersions
 class LocalParts:
     """The table of these parts. A component takes those that it needs when it is created."""
 
-    def __init__(self, kv: KeyValue, *, optimises: bool = True) -> None:
+    def __init__(self, kv: KeyValue, unlogged: Unlogged, *, optimises: bool = True) -> None:
         trails = Trails()
         versions = EntryVersions()
         settings = StoredSettings(kv)
-        self.tree = tree = Tree(kv, trails)
+        self.tree = tree = Tree(kv, trails, unlogged)
         self.refreshes = PendingRefreshes(tree)
         self.xattrs = XattrEditor(tree)
         self.entries = EntryEditor(tree, self.refreshes, versions)

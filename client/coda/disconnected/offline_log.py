@@ -26,7 +26,7 @@ from ....fs.limits import (
     OFFLINE_WARNING_PERCENT,
 )
 from ....fs.messages.base import to_wire
-from ....fs.messages.meta import Change, RemoveDirectory, Rename, RenameFlags, Unlink
+from ....fs.messages.meta import Change, Publish, RemoveDirectory, Rename, RenameFlags, Unlink
 from ....fs.messages.modlog import Ancestor
 from ....metaserver.state import keys
 from ....metaserver.state.tables.inode import Inode
@@ -300,6 +300,7 @@ class OfflineLog:
         later change that undoes it must reach the servers too."""
         self._undo.made(request, made or target or getattr(request, "inode", 0), displaced)
         directory = deletes_in(request, displaced)
+        late, written = self.tree.late, request.inode if isinstance(request, Publish) else 0
         change = LoggedChange(
             request.METHOD,
             list(to_wire(request)),
@@ -311,7 +312,10 @@ class OfflineLog:
             is_append=is_append,
             ancestors=pack(self.deletions.ancestors(directory)) if directory else b"",
             is_copy=is_copy,
+            moment=late.first_write(written) if written else late.now,
+            last_moment=late.now,
         )
+        late.end_writes(written)
         if is_sent:
             self.append(change)
             self._progress.freeze([self.end - 1])
@@ -358,6 +362,11 @@ class OfflineLog:
 
     # --- the Log protocol of `optimise.py`
 
+    @property
+    def moment(self) -> int:
+        """That of a change which is made now: see `tree/late_updates.py`."""
+        return self.tree.late.now
+
     def change(self, number: int) -> LoggedChange:
         """The change with this number."""
         packed = self._kv.get(keys.numbered(records.LOGGED, number))
@@ -381,7 +390,6 @@ class OfflineLog:
         """Append a change without optimising it."""
         if not self._count:
             self._forget_renamed()
-            self.tree.late.forget_all()
         number = self._settings.value.next_change
         self._settings.update(next_change=number + 1)
         self._write(number, change)
@@ -443,8 +451,7 @@ class OfflineLog:
             if inode not in self._trails:
                 settled[inode] = self._bases.of(inode)
                 self._bases.drop(inode)
-        if not self._count:
-            self.tree.late.forget_all()
+        self.tree.late.tidy()
         return settled
 
     # --- remote names of local entries

@@ -168,6 +168,11 @@ class Log(Protocol):
         """The number that the next change gets."""
         ...
 
+    @property
+    def moment(self) -> int:
+        """That of a change which is made now."""
+        ...
+
     def touches(self, inode: int) -> bool:
         """Whether the log has a change of the inode."""
         ...
@@ -230,10 +235,10 @@ def _exists(log: Log, number: int) -> bool:
 
 
 def _merged(log: Log, at: int, change: LoggedChange, request: Change[Any]) -> None:
-    """Replace an earlier change with a new one, which inherits its age."""
+    """Replace an earlier change with a new one, which inherits its age and its moment."""
     before = log.change(at)
     since_ns = before.since_ns or before.time_ns
-    log.put(at, with_request(replace(change, since_ns=since_ns), request))
+    log.put(at, with_request(replace(change, since_ns=since_ns, moment=before.moment), request))
 
 
 # --- data and attributes ----------------------------------------------------------------------
@@ -352,7 +357,7 @@ def _keep_time(log: Log, directory: int, given_ns: int = 0) -> None:
     if inode is None or not inode.links or inode.mtime_ns == given_ns:
         return
     request = SetAttributes(directory, mtime_ns=inode.mtime_ns)
-    change = LoggedChange(request.METHOD, [], inode.mtime_ns)
+    change = LoggedChange(request.METHOD, [], inode.mtime_ns, moment=log.moment)
     _set_attributes(log, with_request(change, request), request)
 
 
@@ -451,7 +456,8 @@ def withdraw(log: Log, at: int, inverse: Change[Any], time_ns: int) -> None:
         log.remove(at)
         if not log.touches(subject):  # its ctime is new
             touch = SetAttributes(subject)
-            log.append(with_request(LoggedChange(touch.METHOD, [], time_ns), touch))
+            change = LoggedChange(touch.METHOD, [], time_ns, moment=log.moment)
+            log.append(with_request(change, touch))
     for directory in sorted(directories_of(inverse)):
         _keep_time(log, directory)
 

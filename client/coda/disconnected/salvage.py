@@ -84,7 +84,7 @@ class JournalImage:
         end = max((frame.end for frame in chain(content, START)), default=START)
         self.is_damaged = not content.startswith(KNOWN_LINES) or bool(content[end:].strip(b"\0"))
         self._pairs = MemoryKeyValue(written_from(content, 0, b""))
-        self.tree = Tree(self._pairs)  # no reply updates it
+        self.tree = Tree(self._pairs, (), tuple)  # no reply updates it
         self.changes: list[LoggedChange] = self._records(records.LOGGED, LoggedChange)
         self.conflicts: list[Conflict] = self._records(records.CONFLICT, Conflict)
 

@@ -106,6 +106,7 @@ class Transitions:
         self._mount().resume(self._tree.take_guessed())
         self._sets.clear()
         self._unread.connected()
+        self._tree.late.connected()
         self._opens.restore()
         session = self._session.emulated_id
         self._session.emulated_id = self._remote.session

@@ -29,7 +29,7 @@ from ...merge.gate import Objection, PrivacyGate
 from ...merge.permissions import OWNER_ONLY, Permissions
 from ..tree.records import EntryKey, entries_of
 from ..tree.tree import decoded
-from .views import gate_of
+from .views import gate_of, moments_of_data
 from .working_copy import FIRST_VERSION, Step, WorkingCopy, with_xattr
 
 
@@ -69,9 +69,23 @@ class Draft(WorkingCopy):
             self.set_attributes(SetAttributes(inode, mode=now.mode & OWNER_ONLY))
             self.finish()  # after a restart, this must not look like another client's change
 
+    def exposure(
+        self, inode: int, *, holder: int = 0, own: Permissions | None = None, directory: int = 0
+    ) -> Objection | None:
+        """Ask ``PrivacyGate.data`` in each view that the author of the data has had."""
+        of_change = self.moment
+        try:
+            for moment in moments_of_data(self, inode):
+                self.moment = moment
+                if objection := self.gate.data(inode, holder=holder, own=own, directory=directory):
+                    return objection
+            return None
+        finally:
+            self.moment = of_change
+
     def data_objection(self, inode: int, holder: int = 0) -> Objection | None:
         """Against the data of a file in its remote inode, or in that of ``holder``."""
-        return self._noted(self.gate.data(inode, holder=holder), "data", inode)
+        return self._noted(self.exposure(inode, holder=holder), "data", inode)
 
     def whole_objection(self, inode: int, own: Permissions, directory: int) -> Objection | None:
         """Against a file that gets all its data and the permissions ``own`` at once. The caller
@@ -79,7 +93,7 @@ class Draft(WorkingCopy):
         ``directory``: that of a new inode, or 0."""
         self._passed.update((self.change, kind, inode) for kind in ("data", "permissions"))
         is_file = self.local.is_kind(inode, Kind.FILE)
-        return self.gate.data(inode, own=own, directory=directory) if is_file else None
+        return self.exposure(inode, own=own, directory=directory) if is_file else None
 
     def name_objection(self, inode: int, target: int) -> Objection | None:
         """Against a name for an existing inode in the directory ``target``."""

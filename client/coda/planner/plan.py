@@ -133,6 +133,7 @@ class _Planner:
             if item.number in draft.progress.done:
                 continue
             draft.change, draft.time_ns = item.number, item.change.time_ns
+            draft.moment = item.change.moment
             draft.may_watch = item.number not in self._setting.contended
             if item.number in self._setting.exclusive and (error := self._error_of(item, refused)):
                 self._failed = self._failed or (item.number, error)

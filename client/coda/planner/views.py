@@ -40,6 +40,22 @@ def gate_of(draft: WorkingCopy, conceal: Conceal) -> PrivacyGate:
     return PrivacyGate(servers, author, partial(_prepare, draft, conceal), (expected, last))
 
 
+def moments_of_data(draft: WorkingCopy, file: int) -> list[int]:
+    """That of the present change, and one for each view in which a file may have been written."""
+    late = draft.tree.late
+    if not late:
+        return [draft.moment]
+    stores = [draft.local.item(number).change for number in draft.log.trail(file).stores]
+    spans = [(store.moment, store.last_moment) for store in stores]
+    if (cached := draft.contents(file)) and cached.changed:
+        spans.append((late.first_write(file), late.now))
+
+    def names(inode: int) -> list[EntryKey]:
+        return [*_names(draft, inode), *draft.tree.recorded_entries(inode)]
+
+    return sorted({draft.moment}.union(*(late.moments(file, *span, names) for span in spans)))
+
+
 class _Remembered(NamedTuple):
     """A view that examines a directory once, and not for each file below it."""
 
@@ -57,7 +73,7 @@ class _Remembered(NamedTuple):
         if (question, inode) in answers:
             return answers[question, inode]
         answer = question(inode)
-        is_constant = inode > 0 and inode not in self.draft.tree.late  # for all changes
+        is_constant = inode > 0 and inode not in self.draft.tree.late  # in all moments
         if is_constant and self.draft.local.is_kind(inode, Kind.DIRECTORY):
             answers[question, inode] = answer
         return answer
@@ -185,14 +201,14 @@ def _replaced_names(draft: WorkingCopy, inode: int) -> list[EntryKey]:
 
 def _before_updates(draft: WorkingCopy, inode: int) -> Permissions | None:
     """The permissions that the author saw, if the tree has learned others since."""
-    return draft.tree.late.permissions_at(inode, draft.change)
+    return draft.tree.late.permissions_at(inode, draft.moment)
 
 
 def _directories(
     draft: WorkingCopy, inode: int, names: list[EntryKey], former: Callable[[int], EntryKey | None]
 ) -> list[int] | None:
     """The cached directories in which the author saw an inode. None: they have been evicted."""
-    seen = list(draft.tree.late.names_at(inode, draft.change, names))
+    seen = list(draft.tree.late.names_at(inode, draft.moment, names))
     entries: Sequence[EntryKey | None] = [*(seen or names)] or [former(inode)]
     cached = [entry[0] for entry in entries if entry and draft.tree.inode(entry[0])]
     return cached if cached or seen == names else None
@@ -216,7 +232,7 @@ def _prepare(draft: WorkingCopy, conceal: Conceal, top: int) -> str:
     author = _Present(draft)
     if _has_conflict(draft, top) or any(
         draft.is_changed(inode)
-        or draft.tree.late.has_other_contents(inode, draft.change)
+        or draft.tree.late.has_other_contents(inode, draft.moment)
         or (inode != top and draft.permissions(now).exceeds(author.permissions(inode)))
         for inode, now in remote.items()
     ):

@@ -259,6 +259,8 @@ class WorkingCopy:
         """Whether the change that is being planned can use ``Guards.watch``."""
         self.unit = self.change = self.time_ns = 0
         """The unit, the number and the time of the change that is being planned."""
+        self.moment = 0
+        """That of the author's view: see `tree/late_updates.py`."""
         self.about_directories: dict[object, Any] = {}
         """Answers of `views.py`, which last until any directory gets other permissions or names."""
         self._numbers = numbers

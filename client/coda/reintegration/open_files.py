@@ -1,22 +1,26 @@
 """Compares the files that are open at reconnection with the servers.
 
-Writes reach the offline log at close or fsync. If others have changed or removed the file, the
-writes are logged at once, so that the conflict is known when the mount is connected. Later writes
-are checked when they are published (`client/coda/contents/base_versions.py`).
+Writes reach the offline log at close or fsync. If others have changed or removed the file, or may
+have given it more readers, the writes are logged at once, so that the conflict is known when the
+mount is connected. Later writes are checked when they are published
+(`client/coda/contents/base_versions.py`).
 """
 
 from ....fs.attributes import Attributes
+from ....fs.concurrent_calls import each
 from ....fs.errors import Code, TideError
 from ....fs.limits import MERGED_MAX_BYTES
 from ....fs.messages.meta import GetAttributes
 from ...merge.appends import Shape, appends_commute
+from ...merge.permissions import may_have_other_readers
 from ...wholefile.store import Containers
 from ..disconnected.file_sets import FileSet
 from ..disconnected.local import Local
 from ..disconnected.servers import DisconnectableServers
 from ..planner.units import LocalState
 from ..planner.working_copy import is_unchanged
-from .queries import Queries
+from ..tree.tree import KnownInode
+from .queries import AT_ONCE, Queries
 from .sender import Sender
 from .upload import Uploads
 
@@ -80,7 +84,12 @@ class OpenFileReview:
         now = await queries.attributes({numbers.to_remote(inode): inode for inode in written})
         for inode in written:
             remote = now.get(inode)
-            if remote is None or not remote.links or inode in self._refused_locks():
+            if (
+                remote is None
+                or not remote.links
+                or inode in self._refused_locks()
+                or await self._may_be_exposed(queries, inode)
+            ):
                 await log_writes(inode, appends=True)
             elif not is_unchanged(
                 LocalState(self._local), self._containers.newest(inode), inode, remote
@@ -91,6 +100,29 @@ class OpenFileReview:
                 # Writes under a lock would be dropped if another client holds the lock by now.
                 await log_writes(inode, appends=False)
         reviewed.update(pending)
+
+    async def _may_be_exposed(self, queries: Queries, file: int) -> bool:
+        """Whether the permissions or the path that have protected the writes to a file may have
+        changed. The privacy gate decides that exactly, but only for logged data."""
+        tree, late, numbers = self._tree, self._tree.late, self._servers.numbers
+        if len(late.moments(file, late.first_write(file), late.now, tree.recorded_entries)) > 1:
+            return True
+        path = list(filter(None, map(tree.inode, tree.upwards(file))))
+        if all(tree.permissions(known).is_public for known in path):
+            return False
+        differs = []
+
+        async def compare(known: KnownInode) -> None:
+            number = numbers.to_remote(known.number)
+            if (entry := tree.entry(known.number)) is None:
+                now = (await queries.attributes({number: number})).get(number)
+            else:
+                now = await queries.lookup(numbers.to_remote(entry[0]), entry[1])
+            before = known.attributes()
+            differs.append(not now or now.inode != number or may_have_other_readers(before, now))
+
+        await each(compare, path, AT_ONCE)
+        return any(differs)
 
     async def _may_follow(
         self, queries: Queries, uploads: Uploads, inode: int, remote: Attributes

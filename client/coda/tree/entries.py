@@ -117,15 +117,18 @@ class EntryEditor:
     def entered_elsewhere(self, directory: int, name: bytes, dentry: Dentry) -> None:
         """Add an entry that the servers have reported."""
         tree, inode = self._tree, dentry.inode
-        if tree.has_any_changes() and (inode in tree.late or any(tree.recorded_entries(inode))):
+        if tree.late.is_recording and (inode in tree.late or any(tree.recorded_entries(inode))):
             self._note_late(inode, (directory, name), was_there=False)
         self.enter(directory, name, dentry)
 
     def _note_late(self, inode: int, entry: EntryKey, *, was_there: bool) -> None:
-        """Only these names can be on the path of a logged change."""
-        known = self._tree.inode(inode) if self._tree.has_any_changes() else None
-        if known and (known.kind is Kind.DIRECTORY or self._tree.has_local_changes(inode)):
-            self._tree.late.name_changes(inode, entry, was_there=was_there)
+        """Only these names can be on the path of an unsent change."""
+        tree = self._tree
+        known = tree.inode(inode) if tree.late.is_recording else None
+        if known and (
+            known.kind is Kind.DIRECTORY or tree.has_local_changes(inode) or inode in tree.opened
+        ):
+            tree.late.name_changes(inode, entry, was_there=was_there)
 
     def put_entry(self, directory: int, name: bytes, dentry: Dentry) -> None:
         """Write an entry without an undo record, as for a new position in the listing."""

@@ -20,7 +20,7 @@ from ....metaserver.state import keys
 from ....metaserver.state.tables.dentries import FIRST_COOKIE, Dentry
 from ....metaserver.state.tables.inode import UNCOUNTED, Inode
 from ...cache_format import LOCAL_VERSIONS
-from ...merge.permissions import Permissions
+from ...merge.permissions import may_have_other_readers
 from . import records
 from .entries import EntryEditor
 from .entry_versions import EntryVersions
@@ -106,17 +106,17 @@ class TreeMerger:
         return known is None
 
     def _note_update(self, known: Inode, now: Attributes, *, is_adopted: bool) -> None:
-        """Record what the hoard and the logged changes need of the state that ends."""
+        """Record what the hoard and the unsent changes need of the state that ends."""
         self._undo.inode_changes(known, now.data_version, now.links)
-        if is_adopted or not self._tree.has_any_changes():
+        late = self._tree.late
+        if not late.is_recording:
             return
         before = known.attributes()
-        if before.data_version != now.data_version and not was_only_invalidated(before, now):
-            self._tree.late.contents_change(known.number)
-        is_revised = before.change - before.data_version != now.change - now.data_version
-        may_have_new_acl = is_revised and (before.has_xattrs or now.has_xattrs)
-        if may_have_new_acl or Permissions.of(before, {}) != Permissions.of(now, {}):
-            self._tree.late.permissions_change(known.number, self._tree.permissions(known))
+        is_written = before.data_version != now.data_version and not is_adopted
+        if is_written and not was_only_invalidated(before, now):
+            late.contents_change(known.number)
+        if may_have_other_readers(before, now, compares_revisions=not is_adopted):
+            late.permissions_change(known.number, self._tree.permissions(known))
 
     def _directory_changed(self, inode: Inode, attributes: Attributes) -> None:
         if not inode.size:

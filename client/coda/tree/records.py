@@ -44,6 +44,7 @@ empty in a client:
 | 0xf7 inode             | empty: a program has opened the file with O_TRUNC, and is writing |
 | 0xf8 directory, name   | empty: the entry may have been replaced: see `tree.py`            |
 | 0xfb inode             | Updates: what the tree has learned since: see `late_updates.py`   |
+| 0xfc                   | the present moment: see `late_updates.py`                         |
 
 A later release may add fields at the end of a record, each with a default.
 """
@@ -114,6 +115,7 @@ UNKNOWN_ENTRY = b"\xf8"
 SKEW = b"\xf9"
 BUFFERED = b"\xfa"
 LATE_UPDATES = b"\xfb"
+MOMENT = b"\xfc"
 
 FIRST_LOCAL_INODE = 1 << 55
 """The first number for inodes that are created offline. The servers count from 1, and a kernel node
@@ -248,6 +250,10 @@ class LoggedChange(msgspec.Struct, array_like=True, frozen=True):
     """Of a deletion, packed: see ``Deletions``. Releases 0.2 and 0.3 do not record them."""
     is_copy: bool = False
     """It creates its inode in a conflict copy, with the last local attributes."""
+    moment: int = 0
+    """That of its first call or write: see `late_updates.py`."""
+    last_moment: int = 0
+    """That in which it was logged, or a later change was last merged into it."""
 
 
 class ChannelRecord(msgspec.Struct, array_like=True, frozen=True):

@@ -25,7 +25,7 @@ from ....metaserver.state.tables.inode import Inode
 from ...cache_format import LOCAL_VERSIONS
 from ...merge.permissions import Permissions
 from . import records
-from .late_updates import LateUpdates
+from .late_updates import LateUpdates, Unlogged
 from .tables import LocalTables
 from .undo import Undo
 
@@ -62,7 +62,7 @@ class Tree:
     The eviction of an inode deletes all these records of it.
     """
 
-    def __init__(self, kv: KeyValue, changed: Collection[int] = ()) -> None:
+    def __init__(self, kv: KeyValue, changed: Collection[int], unlogged: Unlogged) -> None:
         """``changed``: a live view of the inodes that have unsent changes."""
         self.kv = kv
         self._changed = changed
@@ -78,7 +78,7 @@ class Tree:
         self.guessed: set[int] = set()
         """Directories whose entries were served from a cached version other than the latest."""
         self.undo = Undo(kv, self.inode, self.names_of)
-        self.late = LateUpdates(kv, changed)
+        self.late = LateUpdates(kv, changed, unlogged)
         self.count = 0
         """The number of cached inodes, excluding locally created ones."""
         for key, _ in kv.scan(keys.INODE):

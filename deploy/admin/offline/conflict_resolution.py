@@ -308,6 +308,8 @@ class Resolution:
             files.change_names([*before, NameChange(copy), *after], self._inspected)
         elif name.kind == copy.kind == Kind.FILE and self._keeps_inode(copy):
             files.change_names(before, self._inspected)
+            if name.links > 1:
+                self._restrict(self._name, files.path(copy))
             files.replace_content(name, files.path(copy), state.cache)
             files.change_names([NameChange(copy), *after])
         else:
@@ -513,7 +515,7 @@ class Resolution:
         return f"{theirs} is the result of {program}"
 
     def _restrict(self, theirs: Path, ours: Path) -> None:
-        """Let nobody read the merged file who cannot read the local version."""
+        """Let nobody read the result who cannot read the local version."""
         before = _permissions(theirs)
         if (mode := before.within(_permissions(ours))) != before.mode:
             theirs.chmod(mode)

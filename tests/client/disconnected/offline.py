@@ -56,7 +56,7 @@ class Offline:
 
     def start(self, *, optimises=True):
         """Read the tree and the log from the storage, as after a restart."""
-        self.parts = parts = LocalParts(self.kv, optimises=optimises)
+        self.parts = parts = LocalParts(self.kv, tuple, optimises=optimises)
         self.log, self.tree = parts.log, parts.tree
         self.emulator = Emulator(self.kv, parts, self.clock, None, lambda _: None, lambda _: None)
 

@@ -56,7 +56,7 @@ class Client:
     def __init__(self, servers, late=0, seed=0, changed=()):
         self.servers = servers
         with patch.object(local_parts, "Trails", lambda: changed):  # in place of a log
-            self.parts = local_parts.LocalParts(MemoryKeyValue())
+            self.parts = local_parts.LocalParts(MemoryKeyValue(), tuple)
         self.tree = self.parts.tree
         self.replies = TreeUpdater(self.parts)
         self.random = random.Random(seed)

@@ -45,7 +45,7 @@ class Work:
     """The ``OfflineWork`` of an empty log."""
 
     ancestors, hoard = None, NO_HOARD
-    copies = HoardedCopies(MemoryKeyValue(), Tree(MemoryKeyValue()))
+    copies = HoardedCopies(MemoryKeyValue(), Tree(MemoryKeyValue(), (), tuple))
 
     def __init__(self, *, is_offline):
         self.is_offline = lambda: is_offline
