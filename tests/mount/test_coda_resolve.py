@@ -567,12 +567,25 @@ def test_a_merge_is_as_private_as_the_local_version(desk):
 
 
 @pytest.mark.parametrize("way", [["ours"], ["--with", "true"]])
-def test_a_resolution_does_not_publish_through_a_remote_hard_link(desk, way):
-    write(desk.there, "base", "private/file")
-    (desk.there / "private").chmod(0o700)
+@pytest.mark.parametrize(
+    ("call", "private", "target", "result"),
+    [
+        (os.link, 0o700, 0o755, 0o600),
+        (os.link, 0o750, 0o755, 0o640),
+        (os.link, 0o755, 0o755, 0o644),
+        (os.rename, 0o700, 0o755, 0o600),
+        (os.rename, 0o700, 0o700, 0o644),
+    ],
+)
+def test_a_resolution_does_not_publish_under_another_name(desk, way, call, private, target, result):
+    write(desk.there, "base", "private/file", "target/other")
+    (desk.there / "private").chmod(private)
+    (desk.there / "target").chmod(target)
     desk.leave()
     write(desk.here, "secret", "private/file")
-    os.link(desk.there / "private/file", desk.there / "link")
-    desk.resolve(desk.come_back()["private/file"], *way)
-    desk.check({"private/file": "secret", "link": "secret"})
-    assert (desk.there / "link").stat().st_mode & 0o077 == 0
+    write(desk.there, "theirs", "private/file")
+    conflict = desk.come_back()["private/file"]
+    call(desk.here / "private/file", desk.here / "target/file")
+    desk.resolve(conflict, *way)
+    assert (desk.there / "target/file").read_text() == "secret"
+    assert (desk.there / "target/file").stat().st_mode & 0o777 == result

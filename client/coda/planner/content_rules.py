@@ -63,12 +63,9 @@ class ContentRules:
             draft.consume_writes(inode)
         elif cause := self._obstacle(inode, now):
             ancestor = draft.base(inode).attributes
-            # A resolution gives the data the names of the remote file, but retains its mode.
-            exposure = draft.exposure(inode)
-            is_private = exposure is not None and exposure.protector != inode
             self._placement.make_writable(entry[0])
             self._placement.make_free(entry)
-            self._placement.copy(inode, entry, is_private=is_private)
+            self._placement.copy(inode, entry)
             report(draft, cause[0], entry, cause[1], has_ours=True, ancestor=ancestor)
         else:
             self._restrict(inode, now)

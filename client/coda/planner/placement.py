@@ -270,9 +270,8 @@ class Placement:
             draft.exposure(inode, directory=parent)
         )
 
-    def copy(self, inode: int, entry: EntryKey, *, is_private: bool = False) -> None:
-        """Create a remote inode at a free entry, with the last local contents and attributes.
-        ``is_private``: with access only for its owner."""
+    def copy(self, inode: int, entry: EntryKey) -> None:
+        """Create a remote inode at a free entry, with the last local contents and attributes."""
         draft = self._draft
         (ours, xattrs) = draft.last(inode)
         names = draft.ours.entries(inode)
@@ -293,8 +292,6 @@ class Placement:
         if objection := draft.whole_objection(inode, Permissions.of(*draft.last(inode)), entry[0]):
             ours = replace(ours, mode=ours.mode & OWNER_ONLY)
             report(draft, ConflictKind.UPDATE_UPDATE, entry_of(draft, objection.protector), OPENED)
-        elif is_private:
-            ours = replace(ours, mode=ours.mode & OWNER_ONLY)
         if ours.kind is not Kind.DIRECTORY:
             draft.rebase(inode, links=max(1, len(names)))
         if ours.kind is Kind.FILE and draft.contents(inode) is not None:

@@ -22,6 +22,7 @@ from ....fs.attributes import Kind
 from ....fs.covered_directory import reachable
 from ....fs.errors import Code, TideError
 from ....fs.messages.mount import (
+    Companion,
     ConflictEntry,
     ConflictState,
     Located,
@@ -279,19 +280,7 @@ class Resolution:
         name = state.name
         moved = [companion for companion in state.companions if companion.ours.inode]
         if state.has_our_version:  # moved manually, or by an interrupted resolution
-            if moved:
-                self._check_unchanged()
-                self._check_idle(copy)
-            if not self._force and any(companion.theirs.inode for companion in moved):
-                raise self._unresolved(
-                    f"{self._name} is this machine's version already, and has other companions."
-                    " Check them",
-                    f"{LOCAL} --force, or {BOTH}",
-                )
-            files.change_names(
-                [NameChange(companion.ours, companion.theirs) for companion in moved],
-                self._inspected,
-            )
+            self._take_companion_names(copy, moved)
             return
         if not copy.inode:
             raise self._lost_copy()
@@ -300,6 +289,7 @@ class Resolution:
         self._check_idle(copy)
         if name.kind == Kind.FILE:
             self._check_commits([name], files.path(copy), LOCAL)
+        is_elsewhere = copy.directory != name.directory
         before = self._their_companions()
         after = [NameChange(companion.ours, _vacated(companion.theirs)) for companion in moved]
         if state.wrapper is not None and name.kind == Kind.DIRECTORY:
@@ -308,15 +298,34 @@ class Resolution:
             files.change_names([*before, NameChange(copy), *after], self._inspected)
         elif name.kind == copy.kind == Kind.FILE and self._keeps_inode(copy):
             files.change_names(before, self._inspected)
-            if name.links > 1:
-                self._restrict(self._name, files.path(copy))
+            if name.links > 1 or is_elsewhere:
+                self._restrict(self._name, copy)
             files.replace_content(name, files.path(copy), state.cache)
             files.change_names([NameChange(copy), *after])
         else:
+            for ours in (copy, *(companion.ours for companion in moved)):
+                if is_elsewhere and ours.kind != Kind.SYMLINK:
+                    self._restrict(files.path(ours), ours)
             if Kind.DIRECTORY in (name.kind, copy.kind):
                 before = before + self._removal(name, f"{LOCAL} --force")
                 name = _vacated(name)
             files.change_names([*before, NameChange(copy, name), *after], self._inspected)
+
+    def _take_companion_names(self, copy: Located, moved: list[Companion]) -> None:
+        """Complete a resolution whose main file has the conflicting name already."""
+        if moved:
+            self._check_unchanged()
+            self._check_idle(copy)
+        if not self._force and any(companion.theirs.inode for companion in moved):
+            raise self._unresolved(
+                f"{self._name} is this machine's version already, and has other companions."
+                " Check them",
+                f"{LOCAL} --force, or {BOTH}",
+            )
+        self._files.change_names(
+            [NameChange(companion.ours, companion.theirs) for companion in moved],
+            self._inspected,
+        )
 
     def _replace_repository(self, copy: Located, wrapper: Located) -> None:
         """Swap the two versions before anything is deleted. The conflict copies inside the remote
@@ -508,21 +517,38 @@ class Resolution:
             if (now.name, now.copy) != (state.name, state.copy):
                 raise TideError(Code.LAYOUT_CHANGED, "a version has changed during the merge")
             if state.copy is not None:
-                self._restrict(theirs, ours)
+                self._restrict(theirs, state.copy)
             self._files.replace_content(state.name, given[0], state.cache)
         if state.copy is not None:
             self._files.change_names([NameChange(state.copy)])
         return f"{theirs} is the result of {program}"
 
-    def _restrict(self, theirs: Path, ours: Path) -> None:
-        """Let nobody read the result who cannot read the local version."""
-        before = _permissions(theirs)
-        if (mode := before.within(_permissions(ours))) != before.mode:
-            theirs.chmod(mode)
+    def _restrict(self, result: Path, copy: Located) -> None:
+        """Let nobody read the result who cannot read the local version. ``result``: the inode that
+        will have the data under the conflicting name."""
+        ours = self._files.path(copy)
+        before = after = _permissions(result)
+        # The other names of a file are unknown, so no directory is certain to protect it.
+        has_links = result != ours and self._state.name.links > 1
+        above = [] if has_links else self._directories_above(self._state.name)
+        lacking = [
+            barrier
+            for barrier in self._directories_above(copy)
+            if all(directory.exceeds(barrier) for directory in above)
+        ]
+        for barrier in (_permissions(ours), *lacking):
+            after = after._replace(mode=after.within(barrier))
+        if (mode := after.mode) != before.mode:
+            result.chmod(mode)
             echo(
                 f"conflict {self._entry.number}: the local version has fewer readers, so the"
                 f" result gets mode {mode:o}"
             )
+
+    def _directories_above(self, name: Located) -> list[Permissions]:
+        """Without the mount point, which is above all names."""
+        depth = name.path.strip(b"/").count(b"/")
+        return [_permissions(path) for path in self._files.path(name).parents[:depth]]
 
     def _copy_base(self, path: Path) -> bool:
         """Write the common ancestor to ``path``; False, and an empty file, if it is unavailable."""
@@ -541,7 +567,8 @@ class Resolution:
 def _permissions(file: Path) -> Permissions:
     known = file.stat()
     entries = os.getxattr(file, acl.ACCESS) if acl.ACCESS.decode() in os.listxattr(file) else None
-    return Permissions(False, stat.S_IMODE(known.st_mode), known.st_uid, known.st_gid, entries)
+    mode = stat.S_IMODE(known.st_mode)
+    return Permissions(stat.S_ISDIR(known.st_mode), mode, known.st_uid, known.st_gid, entries)
 
 
 def _vacated(name: Located) -> Located:

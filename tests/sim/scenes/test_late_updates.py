@@ -217,22 +217,6 @@ def test_a_later_write_does_not_publish_an_earlier_one():
     play(scene)
 
 
-@pytest.mark.parametrize("remote", [move_file, link_file])
-def test_the_copy_of_an_exposed_file_carries_its_protection(remote):
-    """A resolution gives its data the public name."""
-
-    async def scene(stage):
-        both = await Machines.start(stage, Order.DISCONNECT)
-        await write(both.laptop)
-        await remote(both.office)
-        await both.connect()
-        ((_, conflict),) = both.parts.local.conflicts.all()
-        copy = tuple(conflict.ours.encode().split(b"/")[1:])
-        assert (await both.office.look(copy)).mode == 0o600
-
-    play(scene)
-
-
 @pytest.mark.parametrize("others", [1, READDIR_ENTRIES_MAX])
 def test_a_retained_entry_hides_no_other_from_the_listing(others):
     """The tree retains the old name of a moved directory that has unsent changes below it."""
