@@ -101,14 +101,21 @@ class PrivacyGate(NamedTuple):
     ends: tuple[View, View] | None = None
 
     def data(
-        self, inode: int, *, holder: int = 0, own: Permissions | None = None, directory: int = 0
+        self,
+        inode: int,
+        *,
+        holder: int = 0,
+        own: Permissions | None = None,
+        directory: int = 0,
+        is_chosen: bool = True,
     ) -> Objection | None:
         """The data of a file goes to its own inode, or to that of ``holder``. For a new inode,
-        ``own`` and ``directory`` describe it."""
+        ``own`` and ``directory`` describe it. ``is_chosen``: the author has put the file there."""
         holder = holder or inode
         after = _Audience(self.servers, holder, own or self.servers.permissions(holder), directory)
         is_final = self.ends and not _beyond(after, _of(self.ends[1], inode))
-        protector = 0 if is_final else _beyond(after, _of(self.author, inode, directory))
+        chosen = directory if is_chosen else 0
+        protector = 0 if is_final else _beyond(after, _of(self.author, inode, chosen))
         return _objection(protector or self._ends_exposed(inode, holder, own))
 
     def permissions(self, inode: int, own: Permissions, meant: Permissions) -> Objection | None:

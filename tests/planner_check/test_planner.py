@@ -72,6 +72,11 @@ async def test_a_learned_call_outlasts_a_restart(autojump_clock, local, remote):
     await run(Case((local,), (remote,), is_refreshed=True))
 
 
+async def test_a_copy_beside_a_learned_name_stays_private(autojump_clock):
+    local = "chgrp p 2000; write p/f; mv p/f d/f"
+    await run(private_case(local, "ln p/f n", is_refreshed=True))
+
+
 @pytest.mark.parametrize("seed", seeds(30, quick=4))
 async def test_long_histories_of_one_side(autojump_clock, seed):
     await run(Case(random_history(Random(seed), PATHS, 15), (), is_stepwise=bool(seed % 2)))

@@ -77,7 +77,10 @@ class Draft(WorkingCopy):
         try:
             for moment in moments_of_data(self, inode):
                 self.moment = moment
-                if objection := self.gate.data(inode, holder=holder, own=own, directory=directory):
+                is_chosen = not self.tree.late.has_entered(inode, directory, moment)
+                if objection := self.gate.data(
+                    inode, holder=holder, own=own, directory=directory, is_chosen=is_chosen
+                ):
                     return objection
             return None
         finally:

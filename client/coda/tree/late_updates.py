@@ -80,6 +80,11 @@ class LateUpdates:
                 had[entry] = was_there
         return (entry for entry, was_there in had.items() if was_there)
 
+    def has_entered(self, inode: int, directory: int, moment: int) -> bool:
+        """Whether an update after a moment has given an inode a name in a directory."""
+        names = self._of(inode).names
+        return any(at > moment and entry[0] == directory and not was for at, entry, was in names)
+
     def moments(
         self, file: int, first: int, last: int, names: Callable[[int], Iterable[EntryKey]]
     ) -> set[int]:
