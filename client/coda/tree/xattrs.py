@@ -44,7 +44,7 @@ class XattrEditor:
         number = inode.number
         if self._tree.has_local_changes(number) or not inode.xattrs:
             return  # the cached attributes take precedence
-        before = self._tree.permissions(inode) if self._tree.has_any_changes() else None
+        before = self._tree.permissions(inode) if self._tree.late.is_recording else None
         if before and not before.unread_acl and before.access_acl != values.get(acl.ACCESS):
             self._tree.late.permissions_change(number, before)
         self._xattrs.drop_all(number)
