@@ -1,7 +1,5 @@
 """A running group: elections, service, crashes and replacements lose no acknowledged change."""
 
-import itertools
-
 import pytest
 import trio
 from tidefs.fs.errors import Code, TideError
@@ -122,11 +120,13 @@ async def test_member_gets_a_snapshot_after_long_downtime(tmp_path, nursery):
     away = group.others(await group.leader())[0]
     known = (await away.status()).commit_index
     await away.stop()
-    names, leader = itertools.count(), await group.leader()
+    leader = await group.leader()
 
     async def log_is_cut_off():
-        for _ in range(50):
-            await client.create(f"f{next(names)}")
+        # The state must not grow: the larger it is, the later a full checkpoint replaces the log.
+        for _ in range(25):
+            await client.create("file")
+            await client.change(meta.Unlink(1, b"file"))
         return (await leader.status()).first_index > known + 1
 
     await eventually(log_is_cut_off)
