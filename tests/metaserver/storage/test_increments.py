@@ -98,12 +98,14 @@ async def test_increments_on_a_real_disk(nursery, tmp_path, monkeypatch):
     assert again.contents() == expected
 
 
-async def test_no_increment_is_written_after_a_kill(nursery, tmp_path, monkeypatch):
+async def test_no_increment_is_written_from_a_reused_working_copy(nursery, tmp_path, monkeypatch):
+    """Only the earlier process knew which of its keys had changed."""
     monkeypatch.setattr(kv_lmdb, "BYTES_FOR_A_KEY", 1)
     disk = BootDisk(str(tmp_path))
     server = await with_changes(nursery, Server(disk, LmdbStores(disk, str(tmp_path), CLUSTER)))
-    server.stop()
+    await server.stop_cleanly()
     again = await Server(disk, LmdbStores(disk, str(tmp_path), CLUSTER)).start(nursery)
+    assert again.replayed == 0
     assert not await again.upkeep._add_changes()
     assert len(parts(disk)) == 3
 
