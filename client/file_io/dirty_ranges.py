@@ -58,6 +58,14 @@ class Unsynced:
         self.chunks[location.index] = known.at(location)
         self.ranges.add(start, end)
 
+    def note_synced(self, location: ChunkLocation, ranges: Iterable[Range]) -> None:
+        """Record a write that carried its own sync. Any other unsynced data of the chunk is now at
+        this location too: a sync at an earlier one could fail forever."""
+        known = self.chunks.get(location.index)
+        if known is not None and known.location.handle == location.handle:
+            self.chunks[location.index] = known.at(location)
+        self.confirm(ranges)
+
     def release(self, start: int, end: int) -> None:
         """Drop a range from the retained data, because it is synced or replaced."""
         self.retained = [

@@ -186,7 +186,7 @@ class Pusher:
                             file.writes.unsynced.note(slot.location, start, end)
                         file.writes.changes.arrived(start, end)
                     if sync and file.writes.unsynced.chunks:
-                        file.writes.unsynced.confirm(ranges)
+                        file.writes.unsynced.note_synced(slot.location, ranges)
                         if is_last:
                             file.writes.unsynced.synced_at(slot.location)
                     return

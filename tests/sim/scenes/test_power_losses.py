@@ -151,6 +151,29 @@ def test_a_background_commit_does_not_pass_over_unsent_data(is_in_flight, monkey
     play(scene)
 
 
+@pytest.mark.parametrize("flags", [0, os.O_APPEND], ids=["write", "append"])
+@pytest.mark.parametrize("mode", ["strict", "nfs", "uncached"])
+def test_growth_is_synced_on_the_current_replicas(mode, flags):
+    """The mount has unsynced writes past the end of the file, and one of their replicas is gone."""
+
+    async def scene(stage):
+        user, other = await stage.mount("c0", mode), await stage.mount("c1", "uncached")
+        await trio.sleep(5)
+        await save(user, LOG, b"0" * MIB)
+        file = await user.open(LOG, os.O_WRONLY | flags)
+        overwriting = await user.open(LOG)
+        await overwriting.write(MIB - KIB, b"1" * KIB)
+        await overwriting.close()
+        await (await other.open(LOG)).truncate(MIB // 2)
+        stage.cluster.chunkservers[0].stop(machine=True)
+        await trio.sleep(LAPSE_S)
+        await file.write(MIB // 2, NEW)
+        await file.close()
+        assert await contents(other, LOG) == b"0" * (MIB // 2) + NEW
+
+    play(scene, chunkservers=3, replicas=3)
+
+
 # --- a worse replica never replaces a better one
 
 
