@@ -66,6 +66,7 @@ class _Facts:
         known = {token for step in self.steps for token in holders(step.before)}
         self.replaced = known - holders(self.wanted).keys()
         """The tokens that a local call has replaced or removed."""
+        self.restricted = {one.inode for one in run.reports if one.outcome is Outcome.RESTRICTED}
         self.theirs, self.removed = set(), set()
         """What the remote calls have affected, and the tokens that they have replaced."""
         for before, after in pairwise(run.moments):
@@ -209,7 +210,9 @@ def _check_order(facts, before, moment):
     for key, authors in facts.authors(before, moment.tree):
         # Successive chmods of one inode are one change, with the mode of the last.
         is_mode = type(key) is Mode
-        results = [one for one in authors if is_mode and one.after.get(key) == moment.tree[key]]
+        # A change that the gate has limited can equal the result of a later call.
+        is_exact = is_mode and key.inode not in facts.restricted
+        results = [one for one in authors if is_exact and one.after.get(key) == moment.tree[key]]
         applied = (results or authors)[0]
         earlier = facts.steps[: facts.steps.index(applied)]
         # The buffered writes to the chunks of one file are stored together, at the first of them.
