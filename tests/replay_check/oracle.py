@@ -212,7 +212,7 @@ def _check_order(facts, before, moment):
         is_mode = type(key) is Mode
         # A change that the gate has limited can equal the result of a later call.
         is_exact = is_mode and key.inode not in facts.restricted
-        results = [one for one in authors if is_exact and one.after.get(key) == moment.tree[key]]
+        results = _with_result(authors, key, before[key], moment.tree[key]) if is_exact else []
         applied = (results or authors)[0]
         earlier = facts.steps[: facts.steps.index(applied)]
         # The buffered writes to the chunks of one file are stored together, at the first of them.
@@ -222,6 +222,13 @@ def _check_order(facts, before, moment):
         is_spared = facts.case.full == FULL_SALVAGE and any(one.restricts for one in merged)
         for step in () if is_joined or is_spared else earlier:
             assert durable.issuperset(step.tokens), f"{applied.call} overtakes {step.call}"
+
+
+def _with_result(steps, key, old, new):
+    """The steps that leave the changed fields as in ``new``. Other fields may be remote."""
+    changed = [at for at, value in enumerate(new) if value != old[at]]
+    steps = [step for step in steps if key in step.after]
+    return [step for step in steps if all(step.after[key][at] == new[at] for at in changed)]
 
 
 def _check_versions(facts):

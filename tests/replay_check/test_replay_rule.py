@@ -62,8 +62,9 @@ async def test_no_conflict_copy_or_hard_link_hides_an_exposure(autojump_clock, l
     assert await check(case_of(local, remote))
 
 
-async def test_a_limited_change_is_not_taken_for_a_later_one(autojump_clock):
-    assert await check(case_of("chgrp p 2000; write r/h; chmod p 700", "write p/n"))
+@pytest.mark.parametrize("remote", ["write p/n", "chmod p 700"])
+async def test_a_change_is_not_taken_for_a_later_one_with_the_same_result(autojump_clock, remote):
+    assert await check(case_of("chgrp p 2000; write r/h; chmod p 700", remote))
 
 
 async def test_a_late_chmod_of_an_unseen_directory_needs_the_fence(autojump_clock, monkeypatch):
