@@ -54,11 +54,13 @@ class Permissions(NamedTuple):
         The owner of an inode counts as a member of its group."""
         if other.is_public:
             return False
-        is_same_group = self.gid == other.gid
-        if self.uid != other.uid and not (is_same_group and other.readers & 0o040):
+        if self.uid != other.uid and not (self.gid == other.gid and other.readers & 0o040):
             return True
-        is_same_classes = is_same_group and self._entries() == other._entries()
-        return bool(self.readers & ~(other.readers if is_same_classes else 0))
+        return bool(self.readers & ~(other.readers if self.has_classes_of(other) else 0))
+
+    def has_classes_of(self, other: Permissions) -> bool:
+        """Whether the bits for the group and for others apply to the same users in both."""
+        return self.gid == other.gid and self._entries() == other._entries()
 
     def _entries(self) -> acl.Acl | int:
         if self.access_acl is None:

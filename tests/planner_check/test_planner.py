@@ -469,3 +469,18 @@ async def test_rare_pairs(autojump_clock, local, remote):
 async def test_a_link_that_is_replaced_later_is_no_conflict(autojump_clock, local, is_stepwise):
     links = "mkdir e/s 727", "ln a d/n", "ln a e/s/x"
     await check(Case(tuple(local.split("; ")), (), is_stepwise=is_stepwise, base=links))
+
+
+@pytest.mark.parametrize(
+    ("local", "remote", "fault"),
+    [
+        ("acl p/q; chmod p/q 750", "chmod p 755", ""),
+        ("acl p/q; chmod p/q 750; write p/q/n", "chmod p 755", ""),
+        ("acl p/q; chmod p/q 755", "chgrp p 2000; chgrp p 1000", "late remote"),
+    ],
+)
+@pytest.mark.parametrize("is_stepwise", [False, True])
+async def test_a_mode_does_not_apply_without_the_acl_that_it_was_meant_for(
+    autojump_clock, local, remote, fault, is_stepwise
+):
+    await run(private_case(local, remote, fault=fault, at=1, is_stepwise=is_stepwise))

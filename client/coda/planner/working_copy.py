@@ -352,13 +352,14 @@ class WorkingCopy:
                 self.rebase(directory, data_version=NO_VERSION)
 
     def retain_restriction(self, item: Item) -> None:
-        """Note that a change is not applied. If it takes readers away, its author's later changes
-        may rely on that, so it enters the base, and thus stays in the local tree."""
+        """Note that a change is not applied. If it takes readers away, or decides whom a later mode
+        admits, its author's later changes may rely on that. So it enters the base, and thus stays
+        in the local tree."""
         inode, request = item.subject, item.request
         if not (item.sets_permissions and (now := self.remote(inode))):
             return
-        meant = self.base_permissions(inode).after(request)
-        if self.permissions(now).exceeds(meant):
+        theirs, meant = self.permissions(now), self.base_permissions(inode).after(request)
+        if theirs.exceeds(meant) or not theirs.has_classes_of(meant):
             self.rebase(inode, mode=meant.mode, uid=meant.uid, gid=meant.gid)
             self._rebase_xattr(inode, acl.ACCESS, meant.access_acl)
 
