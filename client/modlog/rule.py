@@ -351,7 +351,8 @@ class Rule:
         self._versions.copied(ours.inode, copy)
         self._entries.named(record, decision.entry, decision.request.name, copy.inode, ours.inode)
         self._dependencies.copied(ours)
-        self._exposure.diverged([copy.inode], [decision.entry[0]])
+        # The original retains the replaced contents, also under its names in other directories.
+        self._exposure.diverged([copy.inode], [decision.entry[0], ours.inode])
 
     def merge(self, record: Record, theirs: Attributes) -> None:
         """Call after the record has left the log."""

@@ -51,6 +51,7 @@ async def test_random_cases(autojump_clock, calls, seed):
         ("ln d/c e/n; ln d/c n", "write d/c"),
         ("write r/h", "mv p/q e/q; chmod e/q 755"),
         ("write r/h", "chmod r 755"),
+        ("write r/h; append p/q/h; chmod r 755", "chmod p/q 755"),
         ("write r/h; write r/h", "ln r/h n"),
         ("write p/n", "acl p"),
         ("write p/n; chmod p/n 640", "chgrp p 2000; chmod p 2750"),
