@@ -45,7 +45,6 @@ from tidefs.fs.rpc.peer import Identity, serve
 from tidefs.tests.capabilities import has
 from tidefs.tests.client.fake_servers import CLUSTER, Answer, FakeMeta, Group, until
 from tidefs.tests.mount.drivers import errno_of
-from tidefs.tests.watchdog import cut_off
 
 pytestmark = pytest.mark.mount
 
@@ -153,6 +152,33 @@ async def in_thread(work: Any, *arguments: Any) -> Any:
     return await trio.to_thread.run_sync(work, *arguments)
 
 
+WRITER = """if True:
+    import os
+    file = os.open("file", os.O_WRONLY | os.O_CREAT)
+    os.write(file, b"dirty")
+    input("ready\\n")
+    for call in (lambda: os.write(file, b"more"), lambda: os.close(file)):
+        try:
+            call()
+        except OSError as error:
+            print(error.errno)
+"""
+
+
+async def start_writer(point: Path) -> subprocess.Popen[bytes]:
+    """Start a process that keeps a written file open. If this process did, the helper that
+    unmounts would inherit the descriptor, and write the file back by closing it."""
+    command, pipe = [sys.executable, "-I", "-c", WRITER], subprocess.PIPE
+    writer = await in_thread(lambda: subprocess.Popen(command, cwd=point, stdin=pipe, stdout=pipe))
+    assert await in_thread(writer.stdout.readline) == b"ready\n"
+    return writer
+
+
+async def assert_disconnected(writer: subprocess.Popen[bytes]) -> None:
+    printed, _ = await in_thread(writer.communicate, b"\n")
+    assert list(map(int, printed.split())) == [errno.ENOTCONN] * 2
+
+
 async def test_ready_means_usable_and_umount_ends_it(meta: SmallMeta, point: Path) -> None:
     async with mounted(meta, point) as ended:
         mount = mountinfo.mount_at(str(point))
@@ -178,15 +204,11 @@ async def test_a_signal_writes_everything_and_closes_the_session(
     meta: SmallMeta, point: Path
 ) -> None:
     async with mounted(meta, point) as ended:
-        file = await in_thread(lambda: (point / "file").open("wb", buffering=0))
-        await in_thread(file.write, b"dirty")
+        writer = await start_writer(point)
         assert meta.of(Commit) == []
         os.kill(os.getpid(), signal.SIGTERM)
         await ended.wait()
-        with pytest.raises(OSError, match="not connected"):
-            await in_thread(file.write, b"more")
-        with pytest.raises(OSError, match="not connected"):
-            file.close()
+    await assert_disconnected(writer)
     assert mountinfo.mount_at(str(point)) is None
     names = [type(request).__name__ for request in meta.requests]
     assert names.index("Commit") < names.index("CloseSession")
@@ -202,14 +224,11 @@ async def test_signals_that_arrive_together_lose_nothing(
 ) -> None:
     monkeypatch.setattr("tidefs.client.mount.process.FORCED_UNMOUNT_MS", forced_ms)
     async with mounted(meta, point) as ended:
-        file = await in_thread(lambda: (point / "file").open("wb", buffering=0))
-        await in_thread(file.write, b"dirty")
+        writer = await start_writer(point)
         for name in names.split():
             signal.raise_signal(signal.Signals[name])
         await ended.wait()
-    cut_off(point)  # after a forced end, the close would wait for this process
-    with pytest.raises(OSError, match="not connected"):
-        file.close()
+    await assert_disconnected(writer)
     assert b"dirty" in meta.payloads
     assert meta.of(CloseSession)
 
@@ -219,16 +238,15 @@ async def test_a_second_signal_abandons_the_write_back(
 ) -> None:
     meta.rules.append(lambda request: "silence" if isinstance(request, Commit) else None)
     async with mounted(meta, point, failure="5 bytes .* are lost") as ended:
-        file = await in_thread(lambda: (point / "file").open("wb", buffering=0))
-        await in_thread(file.write, b"dirty")
+        writer = await start_writer(point)
         os.kill(os.getpid(), signal.SIGTERM)
         await until(lambda: meta.of(Commit))
         os.kill(os.getpid(), signal.SIGTERM)
         await ended.wait()
+    await assert_disconnected(writer)
+    assert mountinfo.mount_at(str(point)) is None
     assert "5 bytes" in caplog.text
     assert "recorded 1 lost change" in caplog.text
-    with pytest.raises(OSError, match="not connected"):
-        file.close()
 
 
 async def test_umount_reports_the_processes_that_use_the_mount(
