@@ -280,7 +280,8 @@ async def _check(trip: Trip, editor: Editor, case: Case, seed: str) -> None:
     merged = await files(trip.office)
     if case.loses_power:
         unseen = [data for data in sent.values() if data and data not in shown.values()]
-        kept = [edited, *(data for data in unseen if _is_newer(states, data, shown))]
+        whole = _untorn(states[found[0]], shown)
+        kept = [edited, *(data for data in unseen if _is_newer(states, data, whole))]
         lost = [data for data in kept if data not in merged.values()]
         assert not lost, f"{seed}: {_short(merged)} lacks a version of {_short(sent)}"
     else:
@@ -294,6 +295,14 @@ def _first_with(states: list[State], sent: Files) -> int:
     found = matching(states, sent)
     exact = [index for index in found if states[index] != states[max(0, index - 1)]]
     return exact[-1] if exact else 0
+
+
+def _untorn(state: State, shown: Files) -> Files:
+    """A tree in this state, with each torn file at the oldest contents that it can stand for."""
+    return {
+        path: shown[path] if shown[path] in inode.contents else inode.contents[oldest]
+        for path, (inode, oldest) in state.items()
+    }
 
 
 def _is_newer(states: list[State], data: bytes, shown: Files) -> bool:

@@ -102,6 +102,11 @@ def test_a_power_loss_in_the_rewrite_of_an_unfetched_file_loses_no_version(momen
     play(scene)
 
 
+def test_a_torn_append_supersedes_the_version_on_the_servers():
+    saves = "overwrite", "by_rename", "append"
+    kill_at(Case(saves, "offline", True, SEVERAL_PAGES, pause_s=2, syncs=True), 22)
+
+
 PARTS = list(product(SAVES, LINKS))
 
 
