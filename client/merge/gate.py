@@ -137,7 +137,7 @@ class PrivacyGate(NamedTuple):
         meant = _of(self.author, inode, target)
         before = after._replace(directory=source)
         protector = after.exceeds(meant)
-        if after.exceeds(before):
+        if opens(self.servers, inode, source, target):
             if cause := self.unseen(inode):
                 return Objection(cause, inode)
             return _objection(protector or self._ends_exposed(inode, inode))
@@ -157,6 +157,11 @@ class PrivacyGate(NamedTuple):
         servers, author = self.ends
         after = _Audience(servers, holder, own or servers.permissions(holder))
         return _beyond(after, _of(author, inode))
+
+
+def opens(view: View, inode: int, source: int, target: int) -> bool:
+    """Whether a name in ``target`` has readers that the one in ``source`` (0: any) lacks."""
+    return source != target and bool(_of(view, inode, target).exceeds(_of(view, inode, source)))
 
 
 def _of(view: View, inode: int, directory: int = 0) -> _Audience:

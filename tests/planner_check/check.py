@@ -89,9 +89,9 @@ def _start(more=()):
     return dict(servers.tables.kv.scan(b"")), session, hoarded(servers)
 
 
-def offline_cache():
+def offline_cache(base=()):
     """A cache of the common tree, with an empty log."""
-    pairs, session, journal = _start()
+    pairs, session, journal = _start(base)
     return Cache(Servers(pairs, session), journal)
 
 

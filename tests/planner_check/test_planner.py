@@ -14,13 +14,14 @@ from tidefs.metaserver.state.operations import reintegrate
 from tidefs.tests.planner_check.check import (
     Case,
     check,
+    offline_cache,
     private_cases,
     random_cases,
     random_private_cases,
     run,
     short_cases,
 )
-from tidefs.tests.planner_check.histories import PATHS, PRIVATE_TREE, random_history
+from tidefs.tests.planner_check.histories import PATHS, PRIVATE_TREE, play, random_history
 from tidefs.tests.planner_check.world import walk
 from tidefs.tests.tiers import exhaustive, full, seeds
 
@@ -232,7 +233,6 @@ async def test_a_conflict_in_flight_keeps_its_directory_private(autojump_clock):
         ("write a; mv a d/n", "mv a n", "late remote", 2, "moved/moved", "n"),
         ("write e/n; chmod e 700", "chmod e 775", "late remote", 2, "update/update", "e/n"),
         ("ln d/c n; append n; rm n", "rm d/c", "late local", 1, "remove/update update/remove", "n"),
-        ("rm d/c; write a; chmod d 755", "write d/c", "late local", 2, "remove/update", "d/c"),
     ],
 )
 async def test_a_late_call_follows_the_applied_transactions(
@@ -241,6 +241,12 @@ async def test_a_late_call_follows_the_applied_transactions(
     (tree, listed), _ = await run(Case(local.split("; "), (remote,), fault, at, is_stepwise=True))
     assert listed == kinds.split()
     assert all(int(tree[one][1], 8) & 0o004 for one in (public, public.partition("/")[0]))
+
+
+async def test_a_late_chmod_does_not_show_a_kept_file_that_is_not_cached(autojump_clock):
+    local = "rm d/c", "write a", "chmod d 755"
+    (tree, listed), _ = await run(Case(local, ("write d/c",), "late local", 2, is_stepwise=True))
+    assert (tree["d"][1], listed) == ("0o700", ["remove/update", "update/update"])
 
 
 async def test_a_directory_that_is_removed_between_two_transactions_is_recreated(autojump_clock):
@@ -484,3 +490,22 @@ async def test_a_mode_does_not_apply_without_the_acl_that_it_was_meant_for(
     autojump_clock, local, remote, fault, is_stepwise
 ):
     await run(private_case(local, remote, fault=fault, at=1, is_stepwise=is_stepwise))
+
+
+async def test_a_conflict_names_the_refused_acl_beside_the_refused_mode(autojump_clock):
+    laptop = offline_cache()
+    play(laptop, ("acl d", "chmod d 755"), "local")
+    play(laptop.servers, ("chmod d 710",), "remote")
+    await laptop.reintegrate(None)
+    ((_, conflict),) = laptop.local.conflicts.all()
+    assert "system.posix_acl_access" in conflict.detail
+    assert "0o755 locally" in conflict.detail
+
+
+async def test_a_name_of_the_remote_version_is_not_reported_as_moved(autojump_clock):
+    laptop = offline_cache(("ln a e/g",))
+    play(laptop, ("write a", "mv e/g e/h"), "local")
+    play(laptop.servers, ("write a",), "remote")
+    await laptop.reintegrate(None)
+    details = {one.path: one.detail for _, one in laptop.local.conflicts.all()}
+    assert details["/e/g"].endswith("the servers have another file under its old name")

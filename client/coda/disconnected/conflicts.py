@@ -186,6 +186,10 @@ class Conflicts:
         if not number:
             number = self._next
             self._next = self._next + 1
+        elif (earlier := self.get(number)) and _are_about_attributes(earlier, conflict):
+            # Whoever repeats a chmod must know of the ACL that was to precede it.
+            causes = dict.fromkeys(f"{earlier.detail}; {conflict.detail}".split("; "))
+            conflict = replace(conflict, detail="; ".join(causes))
         self.put(number, conflict)
         for watcher in self.watchers:
             watcher(number, conflict)
@@ -309,6 +313,10 @@ def _identity(conflict: Conflict) -> tuple[object, ...]:
         conflict.ours,
         conflict.moved_change,
     )
+
+
+def _are_about_attributes(*conflicts: Conflict) -> bool:
+    return all(one.kind == Kind.UPDATE_UPDATE and not one.ours for one in conflicts)
 
 
 def _index_keys(conflict: Conflict) -> Iterator[tuple[object, ...]]:

@@ -9,6 +9,7 @@ from msgspec.structs import astuple, replace
 
 from ....fs.attributes import Attributes
 from ....fs.codec import Buffer
+from ....fs.concurrent_calls import each
 from ....fs.errors import Code, TideError
 from ....fs.limits import READDIR_ENTRIES_MAX
 from ....fs.messages.base import Message, Request
@@ -26,12 +27,14 @@ from ....fs.messages.meta import (
 )
 from ...servers.future import then
 from ...servers.interface import MetaServers
+from ..tree.openings import opened_directories
 from ..tree.records import EntryKey
 from .connectivity import Connectivity
 from .emulator import READ, Emulator
 from .inode_numbers import InodeNumbers
 from .local_parts import LocalParts
 from .phases import State
+from .replies import LISTED_AT_ONCE
 from .revalidation import Revalidation
 
 VALIDATIONS_MAX = 3
@@ -41,8 +44,8 @@ VALIDATION_TIMEOUT_S = 30
 
 
 class RemoteReads:
-    """``learner``: the handler of the reply to a request. ``again``: repeats a request after the
-    mount has connected."""
+    """``learner``: the handler of the reply to a request. ``again``: passes a request to the
+    router (`servers.py`), whatever the state of the mount is by then."""
 
     def __init__(
         self,
@@ -88,6 +91,38 @@ class RemoteReads:
                 if inodes := self.doubtful(request) - compared:
                     await self._revalidation.refresh(inodes)
                     compared |= inodes
+
+    # --- directories that get more readers
+
+    def opened(self, request: Request[Any]) -> list[int]:
+        """The directories to pass to ``list_trees`` before a request is logged."""
+        is_reachable = self._connectivity.state is not State.DISCONNECTED
+        return opened_directories(self._tree, request) if is_reachable else []
+
+    async def list_trees(self, directories: list[int]) -> None:
+        """Cache all entries below directories. Reintegration opens only a tree that was cached
+        (`planner/views.py`), so without an answer the change becomes a conflict."""
+
+        async def complete(directory: int) -> None:
+            cookie = 0
+            with suppress(TideError):
+                while not self._tree.can_list(directory):
+                    page = await self._again(ReadDirectory(directory, cookie, READDIR_ENTRIES_MAX))
+                    if page.end:
+                        break
+                    cookie = page.entries[-1].cookie
+
+        found: set[int] = set()
+        with trio.move_on_after(VALIDATION_TIMEOUT_S):
+            while directories:
+                found.update(directories)
+                await each(complete, directories, LISTED_AT_ONCE)
+                directories = [
+                    inode
+                    for directory in directories
+                    for _, inode in self._tree.names(directory)
+                    if self._tree.is_directory(inode) and inode not in found
+                ]
 
     # --- cache misses
 

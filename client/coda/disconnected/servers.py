@@ -243,13 +243,14 @@ class DisconnectableServers:
 
     def _must_wait(self, request: Request[Any]) -> bool:
         if isinstance(request, DELAYED):
-            return self.connectivity.phase.delays_writers
+            return self.connectivity.phase.delays_writers or bool(self._reads.opened(request))
         return bool(self._reads.doubtful(request))
 
     async def _wait(self, request: Request[Any]) -> None:
         """The only wait between the arrival of a request and the choice of who serves it."""
         await trio.lowlevel.checkpoint()
         if isinstance(request, DELAYED):
+            await self._reads.list_trees(self._reads.opened(request))
             await self.connection.admit()
         elif self._must_wait(request):
             await self._reads.validate(request)

@@ -25,7 +25,7 @@ from ....fs.messages.meta import (
     Unlink,
 )
 from ....fs.messages.modlog import Ancestor
-from ...merge.gate import Objection, PrivacyGate
+from ...merge.gate import UNKNOWN, Objection, PrivacyGate
 from ...merge.permissions import OWNER_ONLY, Permissions
 from ..tree.records import EntryKey, entries_of
 from ..tree.tree import decoded
@@ -115,9 +115,11 @@ class Draft(WorkingCopy):
 
     def _require_permissions(self, request: SetAttributes | SetXattr | RemoveXattr) -> None:
         gate, inode = self.gate, request.inode
-        own, meant = (
-            view.permissions(inode).after(request) for view in (gate.servers, gate.author)
-        )
+        own = gate.servers.permissions(inode).after(request)
+        seen = gate.author.permissions(inode)
+        if seen is UNKNOWN:  # a mode alone would make it public, whatever ACL the author saw
+            seen = self.base_permissions(inode)
+        meant = seen.after(request)
         self._require(partial(gate.permissions, inode, own, meant), "permissions", inode)
 
     # --- steps

@@ -456,6 +456,8 @@ class NameRules:
             self._report_kept(old, source._replace(fate=Fate.CHANGED) if is_here else source)
             draft.bind(inode, None)
             self._displace(displaced, new)
+        elif source.now is not None and source.fate is Fate.REPLACED:
+            self._not_moved(inode, old, new, "the servers have another file under its old name")
         elif source.now is not None:
             self._not_moved(inode, old, new, "another client moved it, too")
         elif is_linked:

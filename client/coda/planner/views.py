@@ -14,7 +14,7 @@ from ....fs.ids import ROOT
 from ....fs.replicated_limits import GUARDS_MAX
 from ...merge.gate import UNKNOWN, PrivacyGate, View
 from ...merge.permissions import Permissions
-from ..tree.records import EntryKey
+from ..tree.records import EntryKey, entries_of
 from ..tree.tree import path_of
 from .facts import Ask
 from .working_copy import WorkingCopy
@@ -23,6 +23,10 @@ GUARDED_MAX = 1_000
 """The guards of one subtree. An exchange has two subtrees, besides its other guards."""
 assert 2 * GUARDED_MAX < GUARDS_MAX
 UNSEEN = "its remote contents or permissions differ"
+UNLISTED = (
+    "not all files in it were cached, so changes by other clients cannot be excluded"
+    " (repeat the change on a connected mount)"
+)
 UNVERIFIED = (
     "the servers could not verify that no other client has changed the many files in it"
     " (repeat the change on a connected mount)"
@@ -237,6 +241,13 @@ def _prepare(draft: WorkingCopy, conceal: Conceal, top: int) -> str:
         for inode, now in remote.items()
     ):
         return UNSEEN
+    numbers = {now.inode for now in remote.values()}
+    if any(
+        _has_unseen_entries(draft, inode, numbers)
+        for inode, now in remote.items()
+        if now.kind is Kind.DIRECTORY and (inode == top or draft.permissions(now).readers)
+    ):
+        return UNLISTED
     existing = [now for now in remote.values() if now.inode not in draft.progress.created]
     if len(existing) > GUARDED_MAX and not draft.may_watch:
         return UNVERIFIED
@@ -249,6 +260,23 @@ def _prepare(draft: WorkingCopy, conceal: Conceal, top: int) -> str:
         if not draft.local.is_linked(inode):
             conceal(inode, now)
     return ""
+
+
+def _has_unseen_entries(draft: WorkingCopy, directory: int, cached: set[int]) -> bool:
+    """Whether a remote directory has an inode that was not cached at the present change. No version
+    then shows whether another client has written it since. ``cached``: remote numbers."""
+    if draft.tree.late.was_listed_after(directory, draft.moment):
+        return True
+    entries = {(directory, name) for name, _ in draft.tree.names(directory)}
+    for number in draft.log.trail(directory).entries:
+        logged = entries_of(draft.local.item(number).request)
+        entries.update(entry for entry in logged if entry[0] == directory)
+    seen = {
+        draft.remote_name(entry)
+        for entry in sorted(entries)
+        if (found := draft.lookup(entry)) and found.inode in cached
+    }
+    return len(seen) < draft.existing(directory).size
 
 
 def _subtree(draft: WorkingCopy, top: int) -> list[int]:

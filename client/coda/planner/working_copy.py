@@ -307,11 +307,14 @@ class WorkingCopy:
         return self._as_read(inode, Permissions.of(*self.last(inode)))
 
     def _as_read(self, inode: int, permissions: Permissions) -> Permissions:
-        """The remote ACL stands in for one that is not cached only while the inode is unchanged."""
+        """An ACL that is not cached, or is older than the cached attributes, counts as known only
+        while the inode is unchanged."""
         known = self.tree.inode(inode)
-        if known is None or self.tree.has_xattrs(known):
+        if known is None or not known.xattrs:
             return permissions
         seen = _stored_base(self.local, None, inode).attributes
+        if self.tree.xattrs_at(inode) in (NO_VERSION, seen.change):
+            return permissions
         now = self.remote(inode) and self.facts.attributes(self.number(inode))
         is_same = now and _guard_of(seen, 0).admits(now)
         return permissions if is_same else permissions._replace(access_acl=None, unread_acl=inode)

@@ -55,8 +55,7 @@ class EntryEditor:
         """Record the entry that a directory is about to lose, if it may lead to an open file or to
         an unsent change. The planner needs the entry to recreate the directory. Any unsent change
         counts, because a search of the log for each removed directory would take quadratic time."""
-        known = self._tree.inode(inode)
-        is_directory = known is not None and known.kind is Kind.DIRECTORY
+        is_directory = self._tree.is_directory(inode)
         if is_directory and (self._tree.has_any_changes() or inode in self._tree.open_paths()):
             self.set_former_entry(inode, directory, name)
 
@@ -119,6 +118,7 @@ class EntryEditor:
         tree, inode = self._tree, dentry.inode
         if tree.late.is_recording and (inode in tree.late or any(tree.recorded_entries(inode))):
             self._note_late(inode, (directory, name), was_there=False)
+        tree.late.listing_grows(directory)
         self.enter(directory, name, dentry)
 
     def _note_late(self, inode: int, entry: EntryKey, *, was_there: bool) -> None:

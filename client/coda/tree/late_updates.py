@@ -29,12 +29,14 @@ class Updates(msgspec.Struct, array_like=True, frozen=True):
     """The late updates of one inode, the oldest first. ``contents``: the moment of the last update
     of its data or entries. ``permissions``: each moment, with what the update has replaced.
     ``names``: each moment, with an entry and whether the inode had it before. ``written``: the
-    moment of its first write that is not logged, once that moment has ended."""
+    moment of its first write that is not logged, once that moment has ended. ``listed``: the
+    moment in which a directory last got a cached entry from the servers."""
 
     contents: int = 0
     permissions: tuple[tuple[int, Permissions], ...] = ()
     names: tuple[tuple[int, EntryKey, bool], ...] = ()
     written: int | None = None
+    listed: int = 0
 
 
 NONE = Updates()
@@ -67,6 +69,10 @@ class LateUpdates:
     def has_other_contents(self, inode: int, moment: int) -> bool:
         """Whether the data or the entries of an inode were updated after a moment."""
         return self._of(inode).contents > moment
+
+    def was_listed_after(self, directory: int, moment: int) -> bool:
+        """Whether a directory has a cached entry that it lacked in a moment."""
+        return self._of(directory).listed > moment
 
     def permissions_at(self, inode: int, moment: int) -> Permissions | None:
         """None: they were not updated after the moment."""
@@ -131,6 +137,11 @@ class LateUpdates:
         """Note that an inode gets other data or entries."""
         if self._begin_moment():
             self._put(inode, replace(self._of(inode), contents=self.now))
+
+    def listing_grows(self, directory: int) -> None:
+        """Note that a directory gets an entry, which the servers may always have had."""
+        if self._begin_moment():
+            self._put(directory, replace(self._of(directory), listed=self.now))
 
     def permissions_change(self, inode: int, before: Permissions) -> None:
         """Note that an inode may get other permissions, or readers under an unknown name."""

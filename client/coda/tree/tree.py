@@ -113,6 +113,11 @@ class Tree:
         packed = self.kv.get(records.VOLUME_ROOTS)
         return set() if packed is None else set(unpack(packed))
 
+    def is_directory(self, number: int) -> bool:
+        """Whether an inode is cached, and is a directory."""
+        inode = self.inode(number)
+        return inode is not None and inode.kind is Kind.DIRECTORY
+
     def is_referral(self, number: int) -> bool:
         """Whether an inode stands for a directory of another cluster, which is never cached."""
         inode = self.inode(number)
