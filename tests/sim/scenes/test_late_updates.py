@@ -1,18 +1,16 @@
 """A mount learns of a remote change while its own change is unsent. The merge must
 be as private as if it had not (`client/coda/tree/late_updates.py`)."""
 
-from contextlib import suppress
 
 import pytest
 import trio
 from tidefs.client.coda.disconnected.connectivity import Order
 from tidefs.client.coda.disconnected.phases import State
 from tidefs.client.vfs.interface import NewAttributes
-from tidefs.fs.attributes import Kind
-from tidefs.fs.errors import TideError
 from tidefs.fs.limits import READDIR_ENTRIES_MAX
 
 from ..harness.stage import play
+from .trips import contents
 
 PRIVATE, PUBLIC = (b"private",), (b"public",)
 INNER = (*PRIVATE, b"inner")
@@ -45,19 +43,6 @@ async def move_file(user):
 
 async def link_file(user):
     await user.link(FILE, (*PUBLIC, b"file"))
-
-
-async def contents(user, path=(), *, is_public=True):
-    """Yield the data of each file below a path, and whether all users can read it."""
-    for entry in await user.entries(path):
-        with suppress(TideError):  # a stale listing
-            found = await user.look(below := (*path, entry.name))
-            is_shown = is_public and bool(found.mode & 0o004)
-            if found.kind is Kind.DIRECTORY:
-                async for one in contents(user, below, is_public=is_shown):
-                    yield one
-            else:
-                yield (await user.read_all(below))[1], is_shown
 
 
 class Machines:

@@ -11,8 +11,7 @@ from tidefs.client.vfs.interface import NewAttributes
 from tidefs.fs import acl
 
 from ..harness.stage import play
-from .test_late_updates import contents
-from .trips import Trip, at, files, shell
+from .trips import Trip, at, contents, files, shell
 
 
 async def chmod(user):

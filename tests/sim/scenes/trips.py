@@ -1,6 +1,7 @@
 """An office and a laptop that hoards its trees, and commands that change their files."""
 
 import os
+from contextlib import suppress
 
 import trio
 from tidefs.client.client import Disconnection
@@ -75,6 +76,19 @@ async def files(user: User, top: str = "p", *, reads: bool = True, skips: str = 
 
 async def read(user: User, path: str) -> bytes:
     return (await user.read_all(at(path)))[1]
+
+
+async def contents(user, path=(), *, is_public=True):
+    """Yield the data of each file below a path, and whether all users can read it."""
+    for entry in await user.entries(path):
+        with suppress(TideError):  # a stale listing
+            found = await user.look(below := (*path, entry.name))
+            is_shown = is_public and bool(found.mode & 0o004)
+            if found.kind is Kind.DIRECTORY:
+                async for one in contents(user, below, is_public=is_shown):
+                    yield one
+            else:
+                yield (await user.read_all(below))[1], is_shown
 
 
 class Trip:
