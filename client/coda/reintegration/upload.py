@@ -16,6 +16,7 @@ from ....fs.messages.meta import Publish
 from ...file_io.file import File
 from ...servers.future import settled
 from ...vfs.core import Core
+from ...wholefile import durability
 from ...wholefile.checksums import aligned, pieces
 from ...wholefile.container import Container, exactly
 from ...wholefile.delta.matching import find_version, starts_alike
@@ -159,11 +160,20 @@ class Uploads:
                         view.detach()
                     raise
             await each(data.add, others, UPLOADS_AT_ONCE)
+            await each(self._keep, [one for one in originals if one.changed], UPLOADS_AT_ONCE)
             yield data.prepared
             for inode in data.uploaded:
                 self._partial.forget(inode)
             for inode, entry in entries.items():
                 self._upload_rounds.forget(inode, entry)
+
+    async def _keep(self, container: Container) -> None:
+        """Sync the writes to an open file that a plan sends with its logged ones. A restart must not
+        roll them back: the earlier contents would pass for the new remote version."""
+        async with container.write_lock:
+            if container.changed:
+                await durability.keep(self.containers, container, seals=False)
+                self.containers.end_rewrite(container)
 
     def _rounds(self, plan: Plan, prefixes: dict[int, Attributes | None]) -> dict[int, Round]:
         """The uploads that may continue in the background. They must be resumable, and belong to

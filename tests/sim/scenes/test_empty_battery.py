@@ -28,7 +28,7 @@ from .empty_battery import (
     save_until,
     text,
 )
-from .trips import at, files, read, shell, write
+from .trips import SETTLED_S, at, files, read, shell, write
 
 INLINE, SEVERAL_PAGES, IN_CHUNKS = 2, 700, 20_000
 """Numbers of lines."""
@@ -144,5 +144,39 @@ def test_an_unfinished_rewrite_does_not_replace_the_file():
         trip.parts.order(Order.NONE)
         await met_servers(stage.cluster, "laptop")
         assert await read(trip.office, PATH) == before
+
+    play(scene)
+
+
+@pytest.mark.parametrize("loss", ["", "a", "b", full("c"), full("d")])
+@pytest.mark.parametrize("delay_s", [0, 0.01, 1, full(0.002), full(7)])
+@pytest.mark.parametrize("open_s", [0, 6], ids=["unsynced", "synced once"])
+@pytest.mark.parametrize("flags", [0, os.O_TRUNC], ids=["overwrite", "rewrite"])
+def test_writes_to_an_open_file_are_not_rolled_back_once_they_are_sent(
+    flags, open_s, delay_s, loss
+):
+    """The logged save sends the newest data. Its earlier copy must not pass for that version."""
+
+    async def scene(stage):
+        trip = await hoarding_trip(stage, Case((), "offline"))
+        await write(trip.laptop, PATH, b"closed")
+        file = await trip.laptop.open(at(PATH), os.O_WRONLY | flags)
+        if open_s:
+            await file.write(0, b"closed")
+            await trio.sleep(open_s)
+        await file.write(0, b"opened")
+        trip.parts.order(Order.NONE)
+        await stage.seen("laptop>", "Reintegrate")
+        await trio.sleep(delay_s)
+        stage.kill("laptop")
+        await trio.sleep(1)  # the messages that the laptop has sent still arrive
+        await trip.restart_offline(power_loss=loss)
+        await trio.sleep(RESTART_AFTER_S)
+        assert await read(trip.office, PATH) == b"opened"
+        trip.mend()
+        await met_servers(stage.cluster, "laptop")
+        await trio.sleep(SETTLED_S)
+        assert await files(trip.laptop) == await files(trip.office)
+        assert await read(trip.office, PATH) == b"opened"
 
     play(scene)

@@ -1,7 +1,6 @@
 """A mount learns of a remote change while its own change is unsent. The merge must
 be as private as if it had not (`client/coda/tree/late_updates.py`)."""
 
-
 import pytest
 import trio
 from tidefs.client.coda.disconnected.connectivity import Order
