@@ -276,7 +276,9 @@ def _set_attributes(log: Log, change: LoggedChange, request: SetAttributes) -> N
     if at and log.is_open(at):
         before = request_of(log.change(at))
         assert isinstance(before, SetAttributes)
-        if log.is_last(at) or _may_move_earlier(log, at, before, request):
+        # The privacy gate needs the tree on which readers were added.
+        has_same_view = log.change(at).moment == change.moment or not _may_open(before, request)
+        if (log.is_last(at) and has_same_view) or _may_move_earlier(log, at, before, request):
             _merged(log, at, change, _combined(log, before, request))
             return
         _drop_times(log, at, atime=request.atime_ns is not None, mtime=request.mtime_ns is not None)
@@ -293,11 +295,16 @@ def _is_empty(request: SetAttributes) -> bool:
     return astuple(request) == astuple(SetAttributes(request.inode))
 
 
+def _may_open(before: SetAttributes, request: SetAttributes) -> bool:
+    """Whether an attribute change may admit users whom the earlier one did not."""
+    if request.uid is not None or request.gid is not None:
+        return True
+    return request.mode is not None and (before.mode is None or bool(request.mode & ~before.mode))
+
+
 def _may_move_earlier(log: Log, at: int, before: SetAttributes, request: SetAttributes) -> bool:
     """Whether an attribute change may be merged into the earlier change ``at``."""
-    if request.uid is not None or request.gid is not None or request.kill_privileges:
-        return False
-    if request.mode is not None and (before.mode is None or request.mode & ~before.mode):
+    if request.kill_privileges or _may_open(before, request):
         return False  # the intermediate state would be exposed to more users
     # Changing the entries of a directory changes its mtime.
     return request.mtime_ns is None or log.trail(request.inode).last == at
