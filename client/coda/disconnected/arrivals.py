@@ -69,6 +69,18 @@ class Arrivals:
         if waiter.refusal is not None:
             raise TideError(Code.DEVICE_ERROR, waiter.refusal)
 
+    async def wait_for_all(self) -> bool:
+        """Have all present changes sent, with a time limit. Return whether they have left the
+        log."""
+        waiter = _Waiter(0, self._log.barrier())
+        self._waiters.append(waiter)
+        self._connection.wake_sender()
+        try:
+            await self._connection.wait_for_barrier(waiter.barrier)
+        finally:
+            self._waiters.remove(waiter)
+        return self._log.first() >= waiter.barrier.end
+
     def refused(self, numbers: Iterable[int], detail: str) -> None:
         """Record that the servers have refused changes, before those leave the log."""
         for number in numbers if self._waiters else ():

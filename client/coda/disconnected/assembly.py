@@ -103,8 +103,17 @@ def assemble(
     )
     users = Users(lambda: mount().written(), refreshed, exclusive.note_shared)
     revalidation = Revalidation(remote, parts, numbers, connectivity, users)
+    arrivals = Arrivals(changes, connectivity, connection, clock, mount)
     reads = RemoteReads(
-        remote, emulator, parts, numbers, connectivity, revalidation, updates.learner, call
+        remote,
+        emulator,
+        parts,
+        numbers,
+        connectivity,
+        revalidation,
+        arrivals,
+        updates.learner,
+        call,
     )
     locks = LockTransfer(
         remote,
@@ -134,7 +143,7 @@ def assemble(
         log_writer=log_writer,
         doubts=doubts,
         exclusive=exclusive,
-        arrivals=Arrivals(changes, connectivity, connection, clock, mount),
+        arrivals=arrivals,
         revalidation=revalidation,
         reads=reads,
         locks=locks,

@@ -217,10 +217,15 @@ class Connection:
         """Wait until a change is sent or blocked, or the mount is disconnected. As in
         ``wait_sent``, the sender must make progress. A backlog can take hours, so there the wait
         has a limit."""
+        await self._wait_while(lambda: self.is_unsent(number))
+
+    async def wait_for_barrier(self, barrier: Barrier) -> None:
+        """Like ``wait_for_change``, for all changes before a barrier."""
+        await self._wait_while(lambda: not self.has_sent(barrier))
+
+    async def _wait_while(self, is_unsent: Callable[[], bool]) -> None:
         due_ns = self._clock.monotonic_ns() + self._allowance_ns(STALLED_MS)
-        while (
-            self.is_unsent(number) and self._connectivity.phase is not ConnectionPhase.DISCONNECTED
-        ):
+        while is_unsent() and self._connectivity.phase is not ConnectionPhase.DISCONNECTED:
             is_late = self._clock.monotonic_ns() > due_ns
             if is_late if self._connectivity.phase.may_be_stale else self._is_stalled():
                 return

@@ -29,8 +29,9 @@ from ...servers.future import then
 from ...servers.interface import MetaServers
 from ..tree.openings import opened_directories
 from ..tree.records import EntryKey
+from .arrivals import Arrivals
 from .connectivity import Connectivity
-from .emulator import READ, Emulator
+from .emulator import EMULATED, READ, Emulator
 from .inode_numbers import InodeNumbers
 from .local_parts import LocalParts
 from .phases import State
@@ -55,6 +56,7 @@ class RemoteReads:
         numbers: InodeNumbers,
         connectivity: Connectivity,
         revalidation: Revalidation,
+        arrivals: Arrivals,
         learner: Callable[[Request[Any]], Callable[[Any], Any]],
         again: Callable[[Request[Any]], Awaitable[Any]],
     ) -> None:
@@ -67,6 +69,7 @@ class RemoteReads:
         self._numbers = numbers
         self._connectivity = connectivity
         self._revalidation = revalidation
+        self._arrivals = arrivals
         self._learner = learner
         self._again = again
 
@@ -148,8 +151,19 @@ class RemoteReads:
             return None
         if isinstance(request, ReadDirectory) and self._log.touches(request.inode):
             return self._merged_listing(request)
+        follows_log = isinstance(request, EMULATED) and bool(self._log)
+        return self._after_log(request, error) if follows_log else self._ask(request, payload)
+
+    def _ask(self, request: Request[Any], payload: Sequence[Buffer] = ()) -> Awaitable[Any]:
         asked: Awaitable[Message] = self._remote.start(self._numbers.to_servers(request), payload)
         return then(asked, self._learner(request))
+
+    async def _after_log(self, request: Request[Any], miss: TideError) -> Any:
+        """Send a change that cannot be logged. It must not overtake the log: a new ACL would show
+        the data that the log replaces."""
+        if not await self._arrivals.wait_for_all():
+            raise TideError(miss.code, f"{miss.detail}, and earlier changes are not sent yet")
+        return await self._ask(request)
 
     async def _merged_listing(self, request: Any) -> Any:
         """List an incompletely cached directory that has local changes, by merging the remote

@@ -168,8 +168,8 @@ class Uploads:
                 self._upload_rounds.forget(inode, entry)
 
     async def _keep(self, container: Container) -> None:
-        """Sync the writes to an open file that a plan sends with its logged ones. A restart must not
-        roll them back: the earlier contents would pass for the new remote version."""
+        """Sync the writes to an open file that a plan sends with its logged ones. A restart must
+        not roll them back: the earlier contents would pass for the new remote version."""
         async with container.write_lock:
             if container.changed:
                 await durability.keep(self.containers, container, seals=False)

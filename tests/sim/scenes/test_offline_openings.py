@@ -7,8 +7,10 @@ import pytest
 from tidefs.client.coda.disconnected.connectivity import Order
 from tidefs.client.coda.disconnected.phases import State
 from tidefs.client.coda.planner import views
+from tidefs.client.coda.reintegration.reintegration import Reintegration
 from tidefs.client.vfs.interface import NewAttributes
 from tidefs.fs import acl
+from tidefs.fs.errors import TideError
 
 from ..harness.stage import play
 from .trips import Trip, at, contents, files, shell
@@ -98,8 +100,8 @@ def test_an_uncached_directory_that_stays_private_is_no_obstacle():
     play(scene)
 
 
-async def exclude(user, group):
-    """``setfacl -m g:GROUP:--- p``, which leaves the mode at 700."""
+async def exclude(user, group, path="p"):
+    """``setfacl -m g:GROUP:--- PATH`` on a directory of mode 700."""
     entries = (
         acl.AclEntry(acl.Tag.USER_OBJ, 7),
         acl.AclEntry(acl.Tag.GROUP_OBJ, 0),
@@ -107,7 +109,7 @@ async def exclude(user, group):
         acl.AclEntry(acl.Tag.MASK, 0),
         acl.AclEntry(acl.Tag.OTHER, 0),
     )
-    await user.set_xattr(at("p"), acl.ACCESS, acl.encode(entries), 0)
+    await user.set_xattr(at(path), acl.ACCESS, acl.encode(entries), 0)
 
 
 @pytest.mark.parametrize("remote", ["replaces", "removes", "adds", "does nothing"])
@@ -131,5 +133,39 @@ def test_a_mode_applies_only_with_the_acl_that_its_author_saw(order, remote):
         await readable_after_merge(trip)
         result = (await trip.office.look(at("p"))).mode, trip.conflicts
         assert result == ((0o755, []) if remote == "does nothing" else (0o700, ["/p"]))
+
+    play(scene)
+
+
+@pytest.mark.parametrize("earlier", [NewAttributes(mtime_ns=5), NewAttributes(gid=2_001)])
+def test_a_weak_mount_opens_a_directory_that_it_has_changed_before_listing_it(earlier):
+    async def scene(stage):
+        trip = await start(stage, Order.WEAK, ())
+        await trip.laptop.change(at("p"), earlier)
+        await chmod(trip.laptop)
+        assert (await readable_after_merge(trip), trip.conflicts) == ([b"old"], [])
+
+    play(scene)
+
+
+@pytest.mark.parametrize("can_send", [True, False])
+def test_a_change_that_cannot_be_logged_does_not_overtake_the_log(can_send, monkeypatch):
+    """The directory has an ACL, which is not cached once the log has a change of it."""
+
+    async def scene(stage):
+        trip = await start(stage, Order.WEAK, ())
+        await shell(trip.office, "mkdir q; write q/f secret")
+        await exclude(trip.office, 2_001, "q")
+        await trip.laptop.look(at("q/f"))
+        await shell(trip.laptop, "rm q/f")
+        if can_send:
+            await exclude(trip.laptop, 2_002, "q")
+            assert await files(trip.office, "q") == {}
+        else:
+            monkeypatch.setattr(Reintegration, "_is_due", lambda *_: False)
+            with pytest.raises(TideError, match="earlier changes are not sent yet"):
+                await exclude(trip.laptop, 2_002, "q")
+        entries = acl.decode(await trip.office.get_xattr(at("q"), acl.ACCESS))
+        assert entries[2].id == (2_002 if can_send else 2_001)
 
     play(scene)
