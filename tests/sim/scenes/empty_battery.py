@@ -280,7 +280,7 @@ async def _check(trip: Trip, editor: Editor, case: Case, seed: str) -> None:
     merged = await files(trip.office)
     if case.loses_power:
         unseen = [data for data in sent.values() if data and data not in shown.values()]
-        whole = _untorn(states[found[0]], shown)
+        whole = shown if matching(states, shown) else _untorn(states[found[0]], shown)
         kept = [edited, *(data for data in unseen if _is_newer(states, data, whole))]
         lost = [data for data in kept if data not in merged.values()]
         assert not lost, f"{seed}: {_short(merged)} lacks a version of {_short(sent)}"
