@@ -13,7 +13,8 @@ from .search import explore
 from .symmetry import canonical, is_symmetric
 from .world import Setting, WrongStepError
 
-pytestmark = pytest.mark.smoke
+# A timeout on the function would take precedence over those of its parameters.
+pytestmark = [pytest.mark.smoke, pytest.mark.timeout(600)]
 
 UNSETTING = Setting("abc", commands=1, orders="u")
 CRASHING = Setting("abcd", faults=0, crashes=1)
@@ -25,7 +26,6 @@ def exhaustive(setting):
     return pytest.param(setting, marks=[pytest.mark.exhaustive, pytest.mark.timeout(3_600)])
 
 
-@pytest.mark.timeout(600)
 @pytest.mark.parametrize(
     "setting",
     [
