@@ -281,8 +281,11 @@ async def _check(trip: Trip, editor: Editor, case: Case, seed: str) -> None:
     if case.loses_power:
         unseen = [data for data in sent.values() if data and data not in shown.values()]
         whole = shown if matching(states, shown) else _untorn(states[found[0]], shown)
-        kept = [edited, *(data for data in unseen if _is_newer(states, data, whole))]
-        lost = [data for data in kept if data not in merged.values()]
+        kept = [
+            [edited],
+            *(_since(states, data) for data in unseen if _is_newer(states, data, whole)),
+        ]
+        lost = [versions for versions in kept if {*versions}.isdisjoint(merged.values())]
         assert not lost, f"{seed}: {_short(merged)} lacks a version of {_short(sent)}"
     else:
         conflicts = [listed for _, listed in trip.parts.local.conflicts.all()]
@@ -303,6 +306,14 @@ def _untorn(state: State, shown: Files) -> Files:
         path: shown[path] if shown[path] in inode.contents else inode.contents[oldest]
         for path, (inode, oldest) in state.items()
     }
+
+
+def _since(states: list[State], data: bytes) -> list[bytes]:
+    """Contents, and those that the editor has appended to them. The write-back journal can survive
+    a power loss, and is sent after the restart."""
+    inodes = {inode for state in states for inode, _ in state.values()}
+    written = (content for inode in inodes for content in inode.contents)
+    return [data, *(content for content in written if content.startswith(data))]
 
 
 def _is_newer(states: list[State], data: bytes, shown: Files) -> bool:

@@ -107,6 +107,10 @@ def test_a_torn_append_supersedes_the_version_on_the_servers():
     kill_at(Case(saves, "offline", True, SEVERAL_PAGES, pause_s=2, syncs=True), 22)
 
 
+def test_an_append_in_the_write_back_journal_follows_the_sent_ones():
+    kill_at(Case(("append",) * 3, loses_power=True, pause_s=0), 10)
+
+
 PARTS = list(product(SAVES, LINKS))
 
 
